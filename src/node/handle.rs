@@ -28,7 +28,7 @@ use crate::raft::{Envelope, Index, Raft, RoleName};
 use crate::storage::QuarantineCause;
 use crate::users::Users;
 use crate::wire::client::{Answer, Ask, Status, UnknownCause};
-use crate::wire::handshake::{MemberStatus, PeerWelcome};
+use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::members::{MemberList, MembersReport};
 
 /// How long a planned stop waits for a successor. After that, the others elect one by themselves.
@@ -195,7 +195,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// The node's answer to a [probe](super::Transport::probe).
     pub fn introduction(&self) -> PeerWelcome {
-        status::introduction(&self.shared, MemberStatus::Member)
+        status::introduction(&self.shared, Standing::Member)
     }
 
     /// Delivers messages that arrived on a custom [`Transport`](super::Transport).

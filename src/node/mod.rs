@@ -86,7 +86,7 @@ mod watch;
 
 pub use crate::memory::process::memory_limit;
 pub use crate::net::{NetError, ServerFactory};
-pub use crate::wire::handshake::{MemberStatus, PeerWelcome};
+pub use crate::wire::handshake::{PeerWelcome, Standing};
 pub use apply_loop::validation::{InadmissibleFromLeader, InadmissibleInLog};
 pub use config::{Config, Danger, Timing};
 pub use error::{NodeError, StartError};

@@ -29,7 +29,7 @@ use crate::raft::{EntryId, Index, SnapshotMeta};
 use crate::storage::{QuarantineCause, Snapshots};
 use crate::users::{ConnectionIdentity, User};
 use crate::wire::client::{Answer, Ask, Status};
-use crate::wire::handshake::{Hello, Login, MemberStatus, PeerWelcome};
+use crate::wire::handshake::{Hello, Login, PeerWelcome, Standing};
 use crate::wire::members::{ChangeRequest, JoinRequest, MemberList};
 
 pub use super::apply_loop::applier::restore;
@@ -79,7 +79,7 @@ pub fn is_response(message: &crate::raft::Message) -> bool {
 }
 
 /// Whether a node disconnects a peer that it has `told` one status, and that `now` has another.
-pub fn must_reconnect(told: &MemberStatus, now: &MemberStatus) -> bool {
+pub fn must_reconnect(told: &Standing, now: &Standing) -> bool {
     now.supersedes(told)
 }
 
@@ -108,8 +108,8 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// This node's welcome to a peer or probe that has this member status.
-    pub fn introduction(&self, member_status: MemberStatus) -> PeerWelcome {
-        status::introduction(self, member_status)
+    pub fn introduction(&self, standing: Standing) -> PeerWelcome {
+        status::introduction(self, standing)
     }
 
     /// Handles a peer's report that this data directory is not a member.

@@ -241,19 +241,19 @@ pub struct PeerWelcome {
     /// Whether its directory holds nothing yet: no log, no snapshot, no vote that could count.
     pub is_blank: bool,
     /// The membership status of the caller's data directory, as the accepting node sees it.
-    pub member_status: MemberStatus,
+    pub standing: Standing,
 }
 
 /// The membership status of the caller's data directory, as the accepting node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberStatus {
+pub enum Standing {
     /// The cluster is bootstrapping, and this node has recorded the caller's directory. It will
     /// record no other for that node id.
     Witness,
     /// A configuration of this node has the caller with this directory.
     Member,
     /// No configuration of this node has the caller with this directory.
-    NonMember {
+    Stranger {
         /// The index of the newest configuration that this node knows to be committed, which lacks
         /// the caller's directory. 0: it knows of none in the log; then what it says may change.
         configuration: Index,
@@ -263,16 +263,16 @@ pub enum MemberStatus {
     },
 }
 
-impl MemberStatus {
+impl Standing {
     /// Whether a peer that was `told` another status must reconnect to learn this one: on its
     /// removal; when that commits, since it acts only on a committed removal; and when its id is
     /// listed with another data directory, since a founder asks to rejoin only then.
     pub(crate) fn supersedes(&self, told: &Self) -> bool {
-        let rank = |member_status: &Self| match member_status {
+        let rank = |standing: &Self| match standing {
             Self::Witness | Self::Member => 0,
-            Self::NonMember { configuration: 0, .. } => 1,
-            Self::NonMember { known: None, .. } => 2,
-            Self::NonMember { known: Some(_), .. } => 3,
+            Self::Stranger { configuration: 0, .. } => 1,
+            Self::Stranger { known: None, .. } => 2,
+            Self::Stranger { known: Some(_), .. } => 3,
         };
         rank(self) > rank(told)
     }

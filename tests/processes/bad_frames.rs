@@ -9,9 +9,7 @@ use raftkv::raft::DirectoryId;
 use raftkv::storage::{ReadOnlyDisk, inspect};
 use raftkv::wire::client::{Answer, Ask, Response};
 use raftkv::wire::frame::{self, MAX_PAYLOAD};
-use raftkv::wire::handshake::{
-    Caller, MAGIC, MAX_HELLO, MemberStatus, PeerHello, VERSION, Welcome,
-};
+use raftkv::wire::handshake::{Caller, MAGIC, MAX_HELLO, PeerHello, Standing, VERSION, Welcome};
 
 use super::load::Load;
 use crate::common::native::{Raw, frame_of, hello, opening, request};
@@ -152,7 +150,7 @@ fn a_non_member_or_a_node_with_another_directory_is_told_so_and_does_not_count()
         let Welcome::Peer(welcome) = raw.receive() else {
             panic!("node {from} is refused");
         };
-        let MemberStatus::NonMember { configuration, known } = welcome.member_status else {
+        let Standing::Stranger { configuration, known } = welcome.standing else {
             panic!("node {from} is a member: {welcome:?}");
         };
         assert_eq!(configuration, members.index);

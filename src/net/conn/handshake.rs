@@ -304,10 +304,8 @@ impl Handshake {
                 }
             }
             (Welcome::Peer(welcome), Caller::Peer(peer)) => {
-                let accepted = AcceptedPeer {
-                    hello: peer.clone(),
-                    member_status: welcome.member_status.clone(),
-                };
+                let accepted =
+                    AcceptedPeer { hello: peer.clone(), standing: welcome.standing.clone() };
                 turn.writer.send([&Welcome::Peer(welcome)]);
                 Box::new(InboundPeer { called: accepted })
             }

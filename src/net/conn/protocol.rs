@@ -24,7 +24,7 @@ use crate::net::service::Service;
 use crate::raft::{DirectoryId, NodeId};
 use crate::tls::Credentials;
 use crate::users::ConnectionIdentity;
-use crate::wire::handshake::{MemberStatus, PeerHello};
+use crate::wire::handshake::{PeerHello, Standing};
 
 /// Decodes a connection's input. An accepted connection starts with
 /// [`Handshake`](super::handshake::Handshake), then switches to a client or peer protocol.
@@ -260,7 +260,7 @@ impl Turn<'_> {
 pub(crate) struct AcceptedPeer {
     pub(crate) hello: PeerHello,
     /// The membership status reported to the peer.
-    pub(crate) member_status: MemberStatus,
+    pub(crate) standing: Standing,
 }
 
 /// Discards input after a final response, until EOF or the deadline. Closing with unread input

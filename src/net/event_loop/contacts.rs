@@ -167,9 +167,7 @@ impl EventLoop {
                 caller: Caller::Peer(peer.hello.clone()),
             };
             let stays = match service.hello(&hello, connection.address) {
-                Some(Welcome::Peer(welcome)) => {
-                    !welcome.member_status.supersedes(&peer.member_status)
-                }
+                Some(Welcome::Peer(welcome)) => !welcome.standing.supersedes(&peer.standing),
                 Some(Welcome::Refused(_) | Welcome::Denied(_)) => false,
                 Some(Welcome::Accepted { .. }) | None => true,
             };

@@ -359,8 +359,8 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     };
     let stands = |configuration| {
         let known = None;
-        let member_status = MemberStatus::NonMember { configuration, known };
-        *node.member_status.lock().unwrap() = member_status;
+        let standing = Standing::Stranger { configuration, known };
+        *node.standing.lock().unwrap() = standing;
     };
     let mut member = Remote::open(node.address, &hello_at(2, address));
     change();
@@ -381,8 +381,8 @@ fn a_peer_that_has_become_a_non_member_must_reconnect() {
     change();
     still_heard(&mut knows, 4);
     // Its id is added with a data directory that it has lost.
-    *node.member_status.lock().unwrap() =
-        MemberStatus::NonMember { configuration: 7, known: Some((Some(9), address.to_string())) };
+    *node.standing.lock().unwrap() =
+        Standing::Stranger { configuration: 7, known: Some((Some(9), address.to_string())) };
     change();
     knows.expect_closed();
     let mut rejoining = Remote::open(node.address, &hello_at(2, address));

@@ -28,7 +28,7 @@ impl Service for Collector {
     fn report_unreachable(&mut self, _: NodeId) {}
 
     fn hello(&mut self, hello: &Hello, _: SocketAddr) -> Option<Welcome> {
-        Some(welcome(hello, 1, MemberStatus::Member))
+        Some(welcome(hello, 1, Standing::Member))
     }
 
     fn peer(&mut self, envelope: Envelope) {
@@ -117,8 +117,8 @@ fn good_streams() -> [Vec<u8>; 3] {
     }));
     let messages = [opening(&peer), frame_of(&heartbeat(2, 1, 1)), frame_of(&heartbeat(2, 1, 2))];
     let known = Some((Some(3), "127.0.0.1:1".into()));
-    let member_status = MemberStatus::NonMember { configuration: 8, known };
-    let dialled = welcome(&peer, 2, member_status);
+    let standing = Standing::Stranger { configuration: 8, known };
+    let dialled = welcome(&peer, 2, standing);
     [client.concat(), messages.concat(), frame_of(&dialled)]
 }
 

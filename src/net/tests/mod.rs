@@ -28,7 +28,7 @@ use super::*;
 use crate::raft::{Envelope, Message, NodeId};
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
-    Caller, Hello, MAGIC, MemberStatus, PeerHello, PeerWelcome, VERSION, Welcome,
+    Caller, Hello, MAGIC, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
 };
 use crate::wire::{codec, frame};
 
@@ -50,7 +50,7 @@ struct Recorder {
     replies: Replies,
     refusing: Arc<AtomicBool>,
     /// What each peer is told that it is.
-    member_status: Arc<Mutex<MemberStatus>>,
+    standing: Arc<Mutex<Standing>>,
     welcomes: Sender<(PeerWelcome, String)>,
 }
 
@@ -66,8 +66,8 @@ impl Service for Recorder {
         if hello.cluster != "test" || self.refusing.load(Ordering::SeqCst) {
             return Some(Welcome::Refused("another cluster".into()));
         }
-        let member_status = self.member_status.lock().unwrap().clone();
-        Some(welcome(hello, self.id, member_status))
+        let standing = self.standing.lock().unwrap().clone();
+        Some(welcome(hello, self.id, standing))
     }
 
     fn peer(&mut self, envelope: Envelope) {
@@ -89,7 +89,7 @@ impl Service for Recorder {
 }
 
 /// The welcome of a node whose directory id equals its node id.
-fn welcome(hello: &Hello, id: NodeId, member_status: MemberStatus) -> Welcome {
+fn welcome(hello: &Hello, id: NodeId, standing: Standing) -> Welcome {
     let cluster = hello.cluster.clone();
     if hello.caller == Caller::Client {
         return Welcome::Accepted { cluster, id };
@@ -102,7 +102,7 @@ fn welcome(hello: &Hello, id: NodeId, member_status: MemberStatus) -> Welcome {
         dir: id.into(),
         lineage: 0,
         is_blank: false,
-        member_status,
+        standing,
     })
 }
 
@@ -113,7 +113,7 @@ struct Node {
     stopper: Stopper,
     told: Receiver<Told>,
     refusing: Arc<AtomicBool>,
-    member_status: Arc<Mutex<MemberStatus>>,
+    standing: Arc<Mutex<Standing>>,
     announced: Arc<Advertised>,
     /// The welcomes that the node got, with the addresses that they came from.
     welcomes: Receiver<(PeerWelcome, String)>,
@@ -154,14 +154,14 @@ impl Node {
         let (sender, told) = channel::bounded(room);
         let (sender_of_welcomes, welcomes) = channel::bounded(1 << 10);
         let refusing = Arc::new(AtomicBool::new(false));
-        let member_status = Arc::new(Mutex::new(MemberStatus::Member));
+        let standing = Arc::new(Mutex::new(Standing::Member));
         let recorder = Recorder {
             id,
             told: sender,
             echo,
             replies: Replies::new(),
             refusing: refusing.clone(),
-            member_status: member_status.clone(),
+            standing: standing.clone(),
             welcomes: sender_of_welcomes,
         };
         Self {
@@ -170,7 +170,7 @@ impl Node {
             stopper: net.stopper(),
             told,
             refusing,
-            member_status,
+            standing,
             announced: net.announced(),
             welcomes,
             thread: Some(thread::spawn(move || net.run(recorder).unwrap())),

@@ -216,7 +216,7 @@ fn dialling_again() -> (Node, Remote, Remote, [Envelope; 2]) {
 fn welcome_node(remote: &mut Remote) {
     remote.socket.read_exact(&mut vec![0; MAGIC.len()]).unwrap();
     let hello: Hello = remote.read().unwrap();
-    remote.write(&frame_of(&welcome(&hello, 2, MemberStatus::Member)));
+    remote.write(&frame_of(&welcome(&hello, 2, Standing::Member)));
 }
 
 #[test]

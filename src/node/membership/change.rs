@@ -399,7 +399,7 @@ impl Identity<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::handshake::MemberStatus;
+    use crate::wire::handshake::Standing;
 
     const HERE: Identity<'static> = Identity { cluster: "blue", machine: "a machine", lineage: 7 };
 
@@ -416,7 +416,7 @@ mod tests {
             dir: 44,
             lineage: 0,
             is_blank: true,
-            member_status: MemberStatus::Member,
+            standing: Standing::Member,
         }
     }
 

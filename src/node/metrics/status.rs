@@ -8,7 +8,7 @@ use crate::node::replica::resources::Space;
 use crate::node::shared::Shared;
 use crate::raft::Raft;
 use crate::wire::client::{AccessStatus, Status};
-use crate::wire::handshake::{MemberStatus, PeerWelcome};
+use crate::wire::handshake::{PeerWelcome, Standing};
 use crate::wire::replica::gauge;
 use crate::wire::replica::release::Release;
 
@@ -121,10 +121,7 @@ pub(crate) fn overview<S: StateMachine>(shared: &Shared<S>, clients: usize) -> O
 }
 
 /// Implements [`Shared::introduction`].
-pub fn introduction<S: StateMachine>(
-    shared: &Shared<S>,
-    member_status: MemberStatus,
-) -> PeerWelcome {
+pub fn introduction<S: StateMachine>(shared: &Shared<S>, standing: Standing) -> PeerWelcome {
     let replica = shared.replica();
     let raft = replica.raft();
     let is_empty = raft.last().index == 0 && raft.newest_snapshot().is_none();
@@ -136,6 +133,6 @@ pub fn introduction<S: StateMachine>(
         dir: raft.member().dir,
         lineage: shared.lineage.id_to_join(raft),
         is_blank: is_empty && !raft.is_admitted(),
-        member_status,
+        standing,
     }
 }

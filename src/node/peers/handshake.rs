@@ -11,7 +11,7 @@ use super::registry::PeerRegistry;
 use crate::net::Advertised;
 use crate::node::runtime::sync::Mutex;
 use crate::raft::{DirectoryId, NodeId, Raft};
-use crate::wire::handshake::{Hello, MemberStatus, PeerWelcome, Welcome};
+use crate::wire::handshake::{Hello, PeerWelcome, Standing, Welcome};
 
 /// Handles a running node's incoming hellos and the welcomes from its peers.
 pub struct HandshakeHandler {
@@ -117,7 +117,7 @@ impl HandshakeHandler {
         }
 
         self.log_once(verdict, welcome, address);
-        let MemberStatus::NonMember { configuration, known } = &welcome.member_status else {
+        let Standing::Stranger { configuration, known } = &welcome.standing else {
             return;
         };
         if verdict == WelcomeVerdict::OtherDirectory {
@@ -148,8 +148,8 @@ impl HandshakeHandler {
 
         let by = welcome.id;
         let own = &self.config.address;
-        let how = match &welcome.member_status {
-            MemberStatus::NonMember { known: Some((Some(dir), at)), .. } => {
+        let how = match &welcome.standing {
+            Standing::Stranger { known: Some((Some(dir), at)), .. } => {
                 format!("with another data directory, {} at {at}", short(*dir))
             }
             _ => "as a non-member".to_string(),

@@ -5,7 +5,7 @@
 //! | expects another cluster, node, data directory or state machine | a refusal |
 //! | founds the same cluster, and its directory is the one recorded for its id | `Witness` |
 //! | is in the newest or the committed configuration with its directory | `Member` |
-//! | any other | `NonMember`, with the committed configuration's index, or 0 |
+//! | any other | `Stranger`, with the committed configuration's index, or 0 |
 //!
 //! A non-member is accepted because it may lead a configuration that this node has not seen; the
 //! core decides which messages count. The caller acts irreversibly only on an index above 0, which
@@ -13,9 +13,7 @@
 
 use super::registry::{HelloFacts, PeerRegistry, WitnessStatus};
 use crate::raft::{DirectoryId, EntryId, Index, LoggedConfiguration, MemberId, NodeId, Raft};
-use crate::wire::handshake::{
-    Caller, Founding, Hello, MemberStatus, PeerHello, PeerWelcome, Welcome,
-};
+use crate::wire::handshake::{Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, Welcome};
 
 /// The state of the node that receives a hello.
 #[derive(Clone, Copy, Debug)]
@@ -93,10 +91,10 @@ pub fn let_in(
 ) -> Option<Welcome> {
     match status {
         WitnessStatus::NotYet => return None,
-        WitnessStatus::Known => welcome.member_status = MemberStatus::Witness,
+        WitnessStatus::Known => welcome.standing = Standing::Witness,
         WitnessStatus::NoWitness => {}
         WitnessStatus::OtherDirectory => {
-            welcome.member_status = MemberStatus::NonMember {
+            welcome.standing = Standing::Stranger {
                 configuration: 0,
                 known: known.map(|(dir, address)| (Some(dir), address)),
             };
@@ -230,19 +228,19 @@ impl<'a> View<'a> {
             dir: self.own.dir,
             lineage: self.committed.configuration.lineage(),
             is_blank: self.is_blank,
-            member_status: self.member_status(caller),
+            standing: self.standing(caller),
         }
     }
 
     /// A caller's status by the configurations. A leaving member counts until its removal is
     /// committed. The founding configuration matches any directory, so a later one overrides it.
-    fn member_status(&self, caller: Option<MemberId>) -> MemberStatus {
+    fn standing(&self, caller: Option<MemberId>) -> Standing {
         let is_kept = |who| self.committed.index > 0 && is_member(self.committed, who);
         if caller.is_some_and(|who| is_member(self.newest, who) || is_kept(who)) {
-            return MemberStatus::Member;
+            return Standing::Member;
         }
         let named = caller.and_then(|who| self.newest.configuration.contact(who.id));
-        MemberStatus::NonMember {
+        Standing::Stranger {
             configuration: self.committed.index,
             known: named.map(|member| (member.dir, member.address.clone())),
         }
@@ -318,7 +316,7 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     // A hello names only a committed lineage, so after a restore a node of the old cluster may
     // answer it. The indexes of that cluster's log say nothing about this one.
     let (ours, theirs) = (own.newest.configuration.lineage(), welcome.lineage);
-    match by_member_status(welcome, own) {
+    match by_standing(welcome, own) {
         WelcomeVerdict::Removed if ours != 0 && theirs != 0 && ours != theirs => {
             WelcomeVerdict::Nothing
         }
@@ -326,10 +324,10 @@ pub fn learn(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
     }
 }
 
-fn by_member_status(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
-    let MemberStatus::NonMember { configuration, known } = &welcome.member_status else {
-        return match welcome.member_status {
-            MemberStatus::Witness => WelcomeVerdict::Witness,
+fn by_standing(welcome: &PeerWelcome, own: &OwnMembership<'_>) -> WelcomeVerdict {
+    let Standing::Stranger { configuration, known } = &welcome.standing else {
+        return match welcome.standing {
+            Standing::Witness => WelcomeVerdict::Witness,
             _ => WelcomeVerdict::Nothing,
         };
     };

@@ -325,7 +325,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::wire::handshake::MemberStatus;
+    use crate::wire::handshake::Standing;
 
     const SHORT: Duration = Duration::from_millis(200);
     const LONG: Duration = Duration::from_secs(30);
@@ -361,7 +361,7 @@ mod tests {
             dir: u128::MAX,
             lineage: 7,
             is_blank: true,
-            member_status: MemberStatus::Member,
+            standing: Standing::Member,
         };
         let sent = framed(&Welcome::Peer(welcome.clone()));
         assert_eq!(probe_one_that_sends(sent, LONG), Ok(welcome));

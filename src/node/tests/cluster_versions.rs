@@ -19,7 +19,7 @@ use crate::raft::{Envelope, MemberRole, Message, NodeId, Payload, Raft};
 use crate::testkit::{Cluster, RedisRequest, address};
 use crate::wire::client::{Answer, Ask, UnknownCause};
 use crate::wire::codec;
-use crate::wire::handshake::{Caller, MemberStatus, PeerHello, PeerWelcome, Welcome};
+use crate::wire::handshake::{Caller, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::members::ChangeRequest;
 
 /// Adds numbers. The first version knows `add`, the second one also `double`, and `second`, which
@@ -272,7 +272,7 @@ fn a_peer_below_the_minimum_version_is_ignored_until_it_is_upgraded() {
             dir: 2,
             lineage: 0,
             is_blank: false,
-            member_status: MemberStatus::Witness,
+            standing: Standing::Witness,
         }));
         link
     };

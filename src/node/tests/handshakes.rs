@@ -12,7 +12,7 @@ use super::*;
 use crate::node::peers::handshake_rules::founding_digest;
 use crate::wire::client::{Answer, Ask, Request, Response};
 use crate::wire::handshake::{
-    Caller, Hello, MAGIC, MAX_HELLO, MemberStatus, PeerHello, VERSION, Welcome,
+    Caller, Hello, MAGIC, MAX_HELLO, PeerHello, Standing, VERSION, Welcome,
 };
 use crate::wire::{codec, frame};
 
@@ -116,19 +116,19 @@ pub(super) fn peer_hello(from: u64, dir: u128) -> PeerHello {
     }
 }
 
-pub(super) fn member_status(welcome: &Welcome) -> &MemberStatus {
+pub(super) fn standing(welcome: &Welcome) -> &Standing {
     match welcome {
-        Welcome::Peer(welcome) if welcome.id == 1 => &welcome.member_status,
+        Welcome::Peer(welcome) if welcome.id == 1 => &welcome.standing,
         other => panic!("{other:?}"),
     }
 }
 
 fn is_witness(welcome: &Welcome) -> bool {
-    *member_status(welcome) == MemberStatus::Witness
+    *standing(welcome) == Standing::Witness
 }
 
 fn is_non_member(welcome: &Welcome) -> bool {
-    matches!(member_status(welcome), MemberStatus::NonMember { .. })
+    matches!(standing(welcome), Standing::Stranger { .. })
 }
 
 /// A status must not wait for the disk, and a peer is welcomed only once its directory id is on

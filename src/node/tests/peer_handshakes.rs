@@ -7,13 +7,13 @@ use std::time::Instant;
 use socket2::{Domain, Socket, Type};
 
 use super::disk::WatchedDisk;
-use super::handshakes::{Raw, member_status, node, node_among, peer, peer_hello};
+use super::handshakes::{Raw, node, node_among, peer, peer_hello, standing};
 use super::*;
 use crate::health::gauges;
 use crate::node::peers::tcp::call;
 use crate::raft::{DirectoryId, Index, NodeId};
 use crate::wire::client::Ask;
-use crate::wire::handshake::{Caller, MemberStatus, PeerHello, PeerWelcome, Welcome};
+use crate::wire::handshake::{Caller, PeerHello, PeerWelcome, Standing, Welcome};
 use crate::wire::members::ChangeRequest;
 
 /// Another node, as the test plays it.
@@ -33,7 +33,7 @@ impl Other {
     }
 
     /// Waits until the node calls, and welcomes it so.
-    fn welcomes(&self, member_status: MemberStatus) -> (Raw, PeerHello) {
+    fn welcomes(&self, standing: Standing) -> (Raw, PeerHello) {
         let (sender, accepted) = sync_channel(1);
         let listener = self.listener.try_clone().unwrap();
         // Detached, because the node may never connect.
@@ -49,14 +49,14 @@ impl Other {
             dir: self.id.into(),
             lineage: 0,
             is_blank: false,
-            member_status,
+            standing,
         }));
         (raw, hello)
     }
 }
 
-fn non_member(configuration: Index, known: Option<DirectoryId>) -> MemberStatus {
-    MemberStatus::NonMember {
+fn non_member(configuration: Index, known: Option<DirectoryId>) -> Standing {
+    Standing::Stranger {
         configuration,
         known: known.map(|dir| (Some(dir), "127.0.0.1:9".to_string())),
     }
@@ -80,7 +80,7 @@ fn a_caller_that_expects_another_directory_or_machine_is_refused() {
     let why = refusal(Raw::open(&node, Caller::Peer(other)));
     assert!(why.contains("\"another one\""), "{why}");
     let welcome = Raw::open(&node, Caller::Peer(meant(dir))).receive();
-    assert_eq!(*member_status(&welcome), MemberStatus::Witness);
+    assert_eq!(*standing(&welcome), Standing::Witness);
 }
 
 #[test]
@@ -107,26 +107,26 @@ fn a_probe_gets_the_directory_id_and_whether_the_directory_is_empty() {
     assert!(why.contains("this is node 1, not node 2"), "{why}");
 }
 
-/// Neither `Member` nor `NonMember` means that the peer has recorded this node's directory.
+/// Neither `Member` nor `Stranger` means that the peer has recorded this node's directory.
 #[test]
 fn only_witnesses_can_admit_a_node() {
     let (second, third) = (Other::new(2), Other::new(3));
     let node = node_among(&WatchedDisk::new(), [second.port(), third.port()]);
     let is_admitted = || node.shared.with_raft(|raft| raft.is_admitted());
-    for member_status in [MemberStatus::Member, non_member(0, Some(9))] {
-        let one = second.welcomes(member_status.clone());
-        let other = third.welcomes(member_status);
+    for standing in [Standing::Member, non_member(0, Some(9))] {
+        let one = second.welcomes(standing.clone());
+        let other = third.welcomes(standing);
         let own = node.shared.with_raft(|raft| raft.member().dir);
         assert_eq!((one.1.dir, other.1.dir), (own, own));
     }
     // The node has dialled them again, so it has read what they said before.
-    let _one = second.welcomes(MemberStatus::Witness);
+    let _one = second.welcomes(Standing::Witness);
     let other = third.welcomes(non_member(0, None));
     drop(other);
-    let (_other, _) = third.welcomes(MemberStatus::Member);
+    let (_other, _) = third.welcomes(Standing::Member);
     assert!(!is_admitted(), "it needs both");
     drop(_other);
-    let _other = third.welcomes(MemberStatus::Witness);
+    let _other = third.welcomes(Standing::Witness);
     let deadline = Instant::now() + PATIENCE;
     while !is_admitted() {
         assert!(Instant::now() < deadline, "it is not admitted by both");
@@ -140,14 +140,14 @@ fn a_node_that_learns_that_the_cluster_exists_never_bootstraps_it_again() {
     let (second, third) = (Other::new(2), Other::new(3));
     let node = node_among(&disk, [second.port(), third.port()]);
     let welcome = Raw::open(&node, peer(3, 30)).receive();
-    assert_eq!(*member_status(&welcome), MemberStatus::Witness);
+    assert_eq!(*standing(&welcome), Standing::Witness);
     let (_second, hello) = second.welcomes(non_member(5, None));
     assert_ne!(hello.founding, 0);
     let deadline = Instant::now() + PATIENCE;
-    while *member_status(&Raw::open(&node, peer(3, 30)).receive()) == MemberStatus::Witness {
+    while *standing(&Raw::open(&node, peer(3, 30)).receive()) == Standing::Witness {
         assert!(Instant::now() < deadline, "it still founds");
     }
-    let (_third, hello) = third.welcomes(MemberStatus::Witness);
+    let (_third, hello) = third.welcomes(Standing::Witness);
     assert_eq!(hello.to, 3);
     // The thread `peers` ends when it has written that the node founds no more.
     let founds = || node.shared.membership.is_founding();
@@ -158,8 +158,8 @@ fn a_node_that_learns_that_the_cluster_exists_never_bootstraps_it_again() {
     node.shutdown();
     let again = node_among(&disk, [second.port(), third.port()]);
     let welcome = Raw::open(&again, peer(2, 20)).receive();
-    assert_eq!(*member_status(&welcome), MemberStatus::Member);
-    assert_eq!(third.welcomes(MemberStatus::Member).1.founding, 0);
+    assert_eq!(*standing(&welcome), Standing::Member);
+    assert_eq!(third.welcomes(Standing::Member).1.founding, 0);
 }
 
 /// A node starts at its new address and is moved afterwards. Peers that do not know it reply to the
@@ -186,7 +186,7 @@ fn a_node_moved_at_runtime_advertises_its_new_address() {
         ..peer_hello(5, 5)
     };
     let _caller = Raw::open(&node, Caller::Peer(caller));
-    assert_eq!(other.welcomes(MemberStatus::Member).1.address, moved);
+    assert_eq!(other.welcomes(Standing::Member).1.address, moved);
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn the_status_names_unconnected_peers_and_has_a_process_number_for_each_start() 
     let processes = [(); 2].map(|()| {
         let second = Other::new(2);
         let node = node_among(&disk, [second.port(), third_port]);
-        let _connection = second.welcomes(MemberStatus::Witness);
+        let _connection = second.welcomes(Standing::Witness);
         let address = node.address().unwrap().to_string();
         let ask = || call("raftkv", None, Caller::Client, &address, &Ask::Status, PATIENCE);
         let (Ok(Answer::Status(status)), Ok(Answer::Status(again))) = (ask(), ask()) else {

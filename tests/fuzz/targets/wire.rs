@@ -11,7 +11,7 @@ use raftkv::wire::client::{
     Answer, Ask, DiskStatus, NotLeader, Request, Response, Stage, Status, UnknownCause,
 };
 use raftkv::wire::handshake::{
-    Caller, Hello, HelloError, MemberStatus, PeerHello, PeerWelcome, VERSION, Welcome,
+    Caller, Hello, HelloError, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
 };
 use raftkv::wire::members::{ChangeRequest, JoinRequest, MemberList, MemberReport, MembersReport};
 use raftkv::wire::{codec, frame};
@@ -102,7 +102,7 @@ fn greeted(hello: &Hello) {
         assert!(peer.to == own.id && peer.to_dir.is_none_or(|dir| dir == own.dir));
         assert_eq!((who.id, who.dir), (peer.from, peer.dir));
         let is_member = newest.configuration.contact(who.id).is_some();
-        assert_eq!(welcome.member_status == MemberStatus::Member, is_member);
+        assert_eq!(welcome.standing == Standing::Member, is_member);
         reached("a node is let in");
     }
 }
@@ -129,16 +129,16 @@ pub fn handshake_seeds() -> Vec<Vec<u8>> {
         encoded(&hello(999, Caller::Client)),
         encoded(&accepted),
         encoded(&Welcome::Refused("no".into())),
-        encoded(&Welcome::Peer(peer_welcome(MemberStatus::Witness))),
-        encoded(&Welcome::Peer(peer_welcome(MemberStatus::Member))),
-        encoded(&Welcome::Peer(peer_welcome(MemberStatus::NonMember {
+        encoded(&Welcome::Peer(peer_welcome(Standing::Witness))),
+        encoded(&Welcome::Peer(peer_welcome(Standing::Member))),
+        encoded(&Welcome::Peer(peer_welcome(Standing::Stranger {
             configuration: 300,
             known: Some((Some(u128::MAX), "a:1".into())),
         }))),
     ]
 }
 
-fn peer_welcome(member_status: MemberStatus) -> PeerWelcome {
+fn peer_welcome(standing: Standing) -> PeerWelcome {
     PeerWelcome {
         cluster: "raftkv".into(),
         id: 2,
@@ -147,7 +147,7 @@ fn peer_welcome(member_status: MemberStatus) -> PeerWelcome {
         dir: 1,
         lineage: 7,
         is_blank: false,
-        member_status,
+        standing,
     }
 }
 

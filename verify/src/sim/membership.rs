@@ -14,7 +14,7 @@ use raftkv::node::ProbeCallback;
 use raftkv::raft::{
     Change, Configuration, DirectoryId, Member, MemberRole, NodeId, Raft, RoleName,
 };
-use raftkv::wire::handshake::{MemberStatus, PeerWelcome};
+use raftkv::wire::handshake::{PeerWelcome, Standing};
 use raftkv::wire::members::{ChangeRequest, JoinRequest, MembersReport};
 
 /// The probability per tick that a node outside the cluster asks to join.
@@ -252,8 +252,8 @@ impl World {
             MembershipPacket::Request(intent) => self.handle_member_request(n, intent),
             MembershipPacket::Probe(from, number) => {
                 let shared = self.running(n).shared.clone();
-                let member_status = MemberStatus::Member;
-                let welcome = Box::new(shared.introduction(member_status));
+                let standing = Standing::Member;
+                let welcome = Box::new(shared.introduction(standing));
                 let counts = self.nodes[n].admitted || welcome.lineage != 0;
                 if !counts && !welcome.is_blank {
                     // The leader refuses a founder that has log entries but was never admitted, and

@@ -66,12 +66,12 @@ fn judged(peer: PeerHello, view: &View<'_>) -> HelloVerdict {
 }
 
 /// What a peer is told if the register says this of it, and knows the directory 20 of its id.
-fn told(peer: PeerHello, view: &View<'_>, registry: WitnessStatus) -> MemberStatus {
+fn told(peer: PeerHello, view: &View<'_>, registry: WitnessStatus) -> Standing {
     let HelloVerdict::Peer { welcome, address, .. } = judged(peer, view) else {
         panic!("it is not let in");
     };
     match let_in(registry, welcome, Some(20).zip(address)) {
-        Some(Welcome::Peer(welcome)) => welcome.member_status,
+        Some(Welcome::Peer(welcome)) => welcome.standing,
         other => panic!("{other:?}"),
     }
 }
@@ -130,9 +130,8 @@ fn a_recovered_cluster_refuses_a_founder_of_the_original_one() {
     let lineage = Configuration::lineage_founded(9);
     founded.configuration = Configuration::of(lineage, members, Vec::new());
     for (logged, admitted) in [(&founded, true), (&rejoin, false)] {
-        let member_status =
-            told(founder(admitted), &view(logged, logged), WitnessStatus::NoWitness);
-        assert!(matches!(member_status, MemberStatus::NonMember { .. }), "{member_status:?}");
+        let standing = told(founder(admitted), &view(logged, logged), WitnessStatus::NoWitness);
+        assert!(matches!(standing, Standing::Stranger { .. }), "{standing:?}");
     }
 }
 
@@ -176,8 +175,8 @@ fn a_caller_is_a_member_only_with_the_directory_in_the_configuration() {
         let caller = PeerHello { from: id, dir, ..peer() };
         told(caller, &view, WitnessStatus::NoWitness)
     };
-    let non_member = |known| MemberStatus::NonMember { configuration: 5, known };
-    assert_eq!(stands(2, 20), MemberStatus::Member);
+    let non_member = |known| Standing::Stranger { configuration: 5, known };
+    assert_eq!(stands(2, 20), Standing::Member);
     assert_eq!(stands(2, 21), non_member(Some((Some(20), "host2:1".into()))));
     let empty = Some((None, "host3:1".into()));
     assert_eq!(stands(3, 30), non_member(empty), "its seat is empty");
@@ -190,28 +189,28 @@ fn a_caller_excluded_only_by_an_uncommitted_configuration_is_told_index_0() {
     let pending = view(&new, &old);
     let with = |dir| PeerHello { dir, ..peer() };
     let no_witness = WitnessStatus::NoWitness;
-    assert_eq!(told(with(20), &pending, no_witness), MemberStatus::Member);
-    assert_eq!(told(with(21), &pending, no_witness), MemberStatus::Member);
+    assert_eq!(told(with(20), &pending, no_witness), Standing::Member);
+    assert_eq!(told(with(21), &pending, no_witness), Standing::Member);
     let after = view(&new, &new);
     let non_member =
-        MemberStatus::NonMember { configuration: 9, known: Some((Some(21), "host2:1".into())) };
+        Standing::Stranger { configuration: 9, known: Some((Some(21), "host2:1".into())) };
     assert_eq!(told(with(20), &after, no_witness), non_member);
     let founds = founding();
     let settling = view(&old, &founds);
     let non_member =
-        MemberStatus::NonMember { configuration: 0, known: Some((Some(20), "host2:1".into())) };
+        Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
     assert_eq!(told(with(22), &settling, no_witness), non_member);
 }
 
 #[test]
-fn during_bootstrap_the_peer_registry_decides_a_callers_member_status() {
+fn during_bootstrap_the_peer_registry_decides_a_callers_standing() {
     let founds = founding();
     let view = view(&founds, &founds);
     let non_member =
-        MemberStatus::NonMember { configuration: 0, known: Some((Some(20), "host2:1".into())) };
-    assert_eq!(told(peer(), &view, WitnessStatus::Known), MemberStatus::Witness);
+        Standing::Stranger { configuration: 0, known: Some((Some(20), "host2:1".into())) };
+    assert_eq!(told(peer(), &view, WitnessStatus::Known), Standing::Witness);
     assert_eq!(told(peer(), &view, WitnessStatus::OtherDirectory), non_member);
-    assert_eq!(told(peer(), &view, WitnessStatus::NoWitness), MemberStatus::Member);
+    assert_eq!(told(peer(), &view, WitnessStatus::NoWitness), Standing::Member);
     let HelloVerdict::Peer { welcome, .. } = judged(peer(), &view) else {
         panic!("it is not let in");
     };
@@ -240,17 +239,17 @@ fn a_probe_gets_the_node_identity_and_a_client_needs_no_cluster_name() {
 
 /// What node 2 with directory 20 learns from this member status.
 fn learned(
-    member_status: MemberStatus,
+    standing: Standing,
     committed: &LoggedConfiguration,
     is_admitted: bool,
 ) -> WelcomeVerdict {
-    learned_with(member_status, (committed, committed), (0, is_admitted))
+    learned_with(standing, (committed, committed), (0, is_admitted))
 }
 
 /// As above, with a newest configuration before a committed one, and the index of one that has the
 /// directory and was known to be committed before the start.
 fn learned_with(
-    member_status: MemberStatus,
+    standing: Standing,
     (newest, committed): (&LoggedConfiguration, &LoggedConfiguration),
     (member_index, is_admitted): (Index, bool),
 ) -> WelcomeVerdict {
@@ -263,7 +262,7 @@ fn learned_with(
         dir: 10,
         lineage: 7,
         is_blank: false,
-        member_status,
+        standing,
     };
     learn(&welcome, &own)
 }
@@ -272,12 +271,12 @@ fn learned_with(
 fn a_node_trusts_only_a_committed_configuration_newer_than_its_own() {
     use WelcomeVerdict::*;
     let (founds, log) = (founding(), logged(5, &[(1, 10), (2, 20)]));
-    let non_member = |configuration, known: Option<DirectoryId>| MemberStatus::NonMember {
+    let non_member = |configuration, known: Option<DirectoryId>| Standing::Stranger {
         configuration,
         known: known.map(|dir| (Some(dir), "host2:1".into())),
     };
-    assert_eq!(learned(MemberStatus::Witness, &founds, false), Witness);
-    assert_eq!(learned(MemberStatus::Member, &founds, false), Nothing);
+    assert_eq!(learned(Standing::Witness, &founds, false), Witness);
+    assert_eq!(learned(Standing::Member, &founds, false), Nothing);
     // It founds, and the other one knows another directory of it, or has the log already.
     assert_eq!(learned(non_member(0, None), &founds, false), Nothing);
     assert_eq!(learned(non_member(0, Some(21)), &founds, false), OtherDirectory);
@@ -293,13 +292,13 @@ fn a_node_trusts_only_a_committed_configuration_newer_than_its_own() {
     assert_eq!(learned(non_member(6, None), &log, true), Removed);
     assert_eq!(learned(non_member(6, Some(21)), &log, false), Removed);
     // It has started again, and does not know yet that its log is committed.
-    let restarted = |member_status| learned_with(member_status, (&log, &founds), (5, false));
+    let restarted = |standing| learned_with(standing, (&log, &founds), (5, false));
     assert_eq!(restarted(non_member(0, Some(21))), Nothing);
     assert_eq!(restarted(non_member(5, Some(21))), Nothing);
     assert_eq!(restarted(non_member(6, Some(21))), Removed);
     // No node ever knew that the entries in its log are committed: they may have been lost, and
     // others may have been committed since, or none.
-    let unsure = |member_status| learned_with(member_status, (&log, &founds), (0, false));
+    let unsure = |standing| learned_with(standing, (&log, &founds), (0, false));
     assert_eq!(unsure(non_member(5, Some(21))), Nothing);
     assert_eq!(unsure(non_member(6, Some(21))), Outside);
     assert_eq!(unsure(non_member(6, None)), Outside);
@@ -331,7 +330,7 @@ fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_membe
     for dir in [0, 21] {
         let log = logged(5, &[(1, 10), (2, dir), (3, 30)]);
         let known = (dir > 0).then_some(dir);
-        let non_member = |configuration| MemberStatus::NonMember {
+        let non_member = |configuration| Standing::Stranger {
             configuration,
             known: Some((known, "host2:1".into())),
         };
@@ -344,7 +343,7 @@ fn a_founder_with_a_new_directory_that_has_read_the_log_learns_it_is_not_a_membe
     }
     // The leader fills the seat of an admitted one.
     let empty = logged(5, &[(1, 10), (2, 0)]);
-    let told = MemberStatus::NonMember { configuration: 5, known: Some((None, "host2:1".into())) };
+    let told = Standing::Stranger { configuration: 5, known: Some((None, "host2:1".into())) };
     assert_eq!(learned(told, &empty, true), WelcomeVerdict::Nothing);
 }
 

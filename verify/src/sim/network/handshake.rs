@@ -19,7 +19,7 @@ use raftkv::node::steps::{
 use raftkv::raft::{DirectoryId, NodeId};
 use raftkv::storage::{AddressBook, Origin, Peers};
 use raftkv::wire::handshake::{
-    Caller, Founding, Hello, MemberStatus, PeerHello, PeerWelcome, VERSION, Welcome,
+    Caller, Founding, Hello, PeerHello, PeerWelcome, Standing, VERSION, Welcome,
 };
 
 use super::Kind;
@@ -91,7 +91,7 @@ pub(crate) struct Handshakes {
     /// Whether a peer could not tell if this node is a member.
     is_unsure: bool,
     /// The member status from each peer whose last welcome excluded this node.
-    exclusions: BTreeMap<usize, MemberStatus>,
+    exclusions: BTreeMap<usize, Standing>,
 }
 
 impl Handshakes {
@@ -209,13 +209,12 @@ impl Handshakes {
         welcome: &PeerWelcome,
     ) -> Option<Exclusion> {
         self.connections.insert(from, incarnation);
-        self.is_unsure |=
-            matches!(welcome.member_status, MemberStatus::NonMember { configuration: 0, .. });
+        self.is_unsure |= matches!(welcome.standing, Standing::Stranger { configuration: 0, .. });
         let learned = shared.with_raft(|raft| self.judge.learn(welcome, raft));
         self.judge.conclude(learned, welcome, &address(from));
         self.exclusions.remove(&from);
         let exclusion = outbox.take_exclusion()?;
-        self.exclusions.insert(from, welcome.member_status.clone());
+        self.exclusions.insert(from, welcome.standing.clone());
         self.is_unknown |= !exclusion.was_member && exclusion.known.is_some();
         shared.estranged(&exclusion);
         Some(exclusion)
@@ -306,7 +305,7 @@ impl World {
         };
         match recheck() {
             Some((told, HelloVerdict::Peer { welcome, .. })) => {
-                steps::must_reconnect(told, &welcome.member_status)
+                steps::must_reconnect(told, &welcome.standing)
             }
             _ => false,
         }
@@ -363,13 +362,8 @@ impl World {
         }
         let by = (welcomed.from, welcomed.incarnation);
         let exclusion = handshakes.welcomed(&shared, &running.outbox, by, &welcomed.welcome);
-        let member_status = &welcomed.welcome.member_status;
-        trace!(
-            self,
-            "node {} is accepted by node {} as {member_status:?}",
-            n + 1,
-            welcomed.from + 1
-        );
+        let standing = &welcomed.welcome.standing;
+        trace!(self, "node {} is accepted by node {} as {standing:?}", n + 1, welcomed.from + 1);
         if let Some(exclusion) = exclusion {
             trace!(self, "node {}: {exclusion:?}", n + 1);
         }

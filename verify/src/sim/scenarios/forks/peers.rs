@@ -8,7 +8,7 @@ use raftkv::node::NodeError;
 use raftkv::node::steps::{RejoinCheck, Shared, Verdict};
 use raftkv::raft::{Configuration, MemberRole, Raft};
 use raftkv::storage::DamagedDir;
-use raftkv::wire::handshake::{MemberStatus, Welcome};
+use raftkv::wire::handshake::{Standing, Welcome};
 use raftkv::wire::members::JoinRequest;
 
 use super::ledger::Cut;
@@ -62,7 +62,7 @@ impl Site {
                 ((n, self.servers[n].incarnation), (to, self.servers[to].incarnation));
             match self.process(to).handshakes.answer(&other, caller, &hello) {
                 Some(Welcome::Peer(welcome)) => {
-                    trace!(self, "{hello:?} gets {:?}", welcome.member_status);
+                    trace!(self, "{hello:?} gets {:?}", welcome.standing);
                     let process = self.process(n);
                     process.handshakes.welcomed(
                         &process.parts.shared,
@@ -105,7 +105,7 @@ impl Site {
         };
         other.join(request, Box::new(drop));
         for probed in self.process(to).outbox.take_probes() {
-            probed(Ok(shared.introduction(MemberStatus::Member)));
+            probed(Ok(shared.introduction(Standing::Member)));
         }
         self.process_output(to)
     }

@@ -12,7 +12,7 @@ use raftkv::kv::{Command, Kv, Limits, Reply};
 use raftkv::machine::StateMachine;
 use raftkv::net::{Advertised, CallerIs};
 use raftkv::node::steps::{self, AddressSetting, HelloVerdict, Intake, Parts, Shared, Task};
-use raftkv::node::{ApplyBudgets, Config, MemberStatus, Outcome};
+use raftkv::node::{ApplyBudgets, Config, Outcome, Standing};
 use raftkv::raft::{Contact, EntryId, NodeId, Raft, RoleName};
 use raftkv::storage::{Identity, SimDisk, Storage};
 use raftkv::wire::client::Answer;
@@ -317,7 +317,7 @@ impl Site {
             let request = ChangeRequest::Move { id, address: address.into() };
             leader.shared().change(request, true, Box::new(drop));
             for answer in leader.outbox.take_probes() {
-                answer(Ok(moved.shared().introduction(MemberStatus::Member)));
+                answer(Ok(moved.shared().introduction(Standing::Member)));
             }
             [leader, moved].iter().all(|process| process.with_raft(|raft| has(raft, id, address)))
         })
