@@ -5,11 +5,10 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+import grpc
 from aetcd.rpc import rpc_pb2 as pb
 from aetcd.rpc import rpc_pb2_grpc as stubs
 from google.protobuf.message import Message
-
-import grpc
 
 __all__ = ["OPTIONS", "TIMEOUT", "Client", "WatchStream", "pb", "walk"]
 

@@ -15,11 +15,10 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+import grpc
 from grpc_client import TIMEOUT, Client
 from testbed import processes
 from testbed.processes import HOST, Command, Process, Servers, end, environment, member_list, spawn
-
-import grpc
 
 NODES = (0, 1, 2)
 ON_ETCD = os.environ.get("RAFTKV_CLIENT_STORE") == "etcd"

@@ -8,11 +8,10 @@ from contextlib import suppress
 from functools import cached_property
 from itertools import permutations
 
+import grpc
 from grpc_client import pb
 from harness import HOST, NODES, Production, Sandbox, wait_for
 from testbed.processes import Command
-
-import grpc
 
 # In seconds. A node ends its watch streams after three without a leader.
 DURATION = 6

@@ -12,12 +12,11 @@ from collections import Counter
 from typing import Any
 
 import differences
+import grpc
 from generator import FUTURE, KEYS, OPEN, Generator
 from google.protobuf.text_format import MessageToString
 from grpc_client import TIMEOUT, Client, WatchStream, pb, walk
 from harness import ON_ETCD, Etcd, Sandbox, say, setting
-
-import grpc
 
 REQUESTS_PER_ROUND = 500
 WATCHES_PER_ROUND = 6

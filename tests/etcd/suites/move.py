@@ -14,6 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import grpc
 from generator import KEYS, OPEN, VALUES, Generator
 from grpc_client import TIMEOUT, Client, pb
 from harness import (
@@ -33,8 +34,6 @@ from harness import (
 )
 from partitions import Relay
 from testbed.processes import Process, spawn
-
-import grpc
 
 PHASES = ("copy", "comparison", "following", "switch")
 # Each round begins with these keys, so that the bytes read so far tell its phase.
