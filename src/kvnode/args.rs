@@ -82,7 +82,7 @@ pub(super) struct Args {
     pub dev: bool,
     /// With --dev: start empty on a free port (or --listen), print the address once the node
     /// serves, and delete the data when it stops. For an application's tests.
-    #[arg(long, requires = "dev", conflicts_with = "data")]
+    #[arg(long, conflicts_with_all = ["data", "backup_dir"])]
     pub temporary: bool,
     /// Read settings from this TOML file. Its keys are the option names.
     #[arg(long, env = "RAFTKV_CONFIG", value_name = "FILE")]

@@ -44,12 +44,19 @@ pub(super) fn read() -> Result<Action, String> {
         Args::command().mut_args(|option| with_lenient_variable(option).hide_env_values(true));
 
     let is_dev = words.iter().any(|word| word == "--dev");
+    let is_temporary = words.iter().any(|word| word == "--temporary");
+    // clap waives `requires` beside an option that conflicts with --dev, such as --config. A real
+    // member would then start empty, and lose the writes that it acknowledges.
+    if is_temporary && !is_dev {
+        return Err("--temporary needs --dev".into());
+    }
+
     let mut listen = None;
     if is_dev {
         command = dev::without_environment(command);
         listen = leniently(&command, &words)
             .and_then(|mut matches| matches.remove_one::<String>("listen"));
-        if words.iter().any(|word| word == "--temporary") {
+        if is_temporary {
             listen = Some(temporary::with_free_port(listen.as_deref().unwrap_or("127.0.0.1:0"))?);
         }
         command = dev::with_defaults(command, listen.as_deref())?;

@@ -58,6 +58,7 @@ impl Directory {
     pub fn create() -> io::Result<Self> {
         // In a group of its own, the child outlives a SIGKILL of the node's group.
         let mut owner = Command::new(env::current_exe()?)
+            .arg0("raftkv-tempdir")
             .arg(ARGUMENT)
             .process_group(0)
             .stdin(Stdio::piped())
@@ -91,7 +92,9 @@ pub(super) fn run_if_owner() -> Option<ExitCode> {
 }
 
 fn own_directory() -> io::Result<()> {
-    // `pkill kvnode` and supervisors signal this process too, while the node still writes.
+    // `pkill -9 kvnode` must not match this process.
+    let _ = rustix::thread::set_name(c"raftkv-tempdir");
+    // Supervisors signal this process too, while the node still writes.
     let _ignored = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
 
     let has_room =

@@ -204,16 +204,18 @@ fn a_killed_temporary_node_leaves_no_directory() {
 #[test]
 fn a_temporary_node_needs_dev_mode_and_takes_no_directory() {
     let directory = tempdir().unwrap();
-    fs::write(directory.path().join("notes"), "mine").unwrap();
+    let member = "id = 1\ncluster = \"1=127.0.0.1:1\"\ndata = \".\"\n";
+    fs::write(directory.path().join("node.toml"), member).unwrap();
     for (options, expected) in [
-        (&["--dev", "--temporary", "--data=."][..], "cannot be used with"),
-        (&["--temporary", "--id=1", "--cluster=1=127.0.0.1:1"], "--temporary"),
-        (&["--temporary"], "--dev"),
-        (&["--dev", "--temporary", "--listen=0.0.0.0:0"], "--insecure"),
+        (&["--dev", "--data=."][..], "cannot be used with"),
+        (&["--dev", "--backup-dir=."], "cannot be used with"),
+        (&["--dev", "--listen=0.0.0.0:0"], "--insecure"),
+        (&["--config=node.toml", "--check-config"], "--temporary needs --dev"),
+        (&["--id=1", "--cluster=1=127.0.0.1:1"], "--temporary needs --dev"),
+        (&[], "--temporary needs --dev"),
     ] {
-        let mut command = kvnode();
-        let end = refusal(command.args(options).env("RAFTKV_DATA", ".").current_dir(&directory));
-        assert_eq!(end.status.code(), Some(2), "{end:#?}");
+        let end = refusal(kvnode().arg("--temporary").args(options).current_dir(&directory));
+        assert_eq!(end.status.code(), Some(2), "a member may lose its data: {end:#?}");
         assert!(end.lines.concat().contains(expected), "{end:#?}");
         assert_eq!(contents(directory.path()).len(), 1);
     }
