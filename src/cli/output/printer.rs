@@ -311,14 +311,16 @@ fn to_table(answer: &Answer) -> String {
 
 fn item_table(items: &[Item], types: &[Option<String>], keys_only: bool) -> String {
     let mut table = new_table();
-    let columns = if keys_only { 1 } else { 2 };
-    table.set_header(&["key", "value"][..columns]);
+    table.set_header(if keys_only { vec!["key"] } else { vec!["key", "value"] });
     for (place, item) in items.iter().enumerate() {
-        let value = match types.get(place) {
-            Some(Some(kind)) => format!("({kind})"),
-            _ => shortened(&item.value),
-        };
-        table.add_row(&[lexer::word(&item.key).into_owned(), value][..columns]);
+        let mut row = vec![lexer::word(&item.key).into_owned()];
+        if !keys_only {
+            row.push(match types.get(place) {
+                Some(Some(kind)) => format!("({kind})"),
+                _ => shortened(&item.value),
+            });
+        }
+        table.add_row(row);
     }
     table.to_string()
 }

@@ -238,6 +238,7 @@ impl Import<'_> {
         if self.args.follow.is_some() {
             follow::etcd::check_target(&mut etcd, self.clerk, &self.args.prefix)?;
         }
+        // Without a quota, etcd need not be asked for its size.
         if capacity.is_some() {
             let bytes = etcd.database_bytes().map_err(failed)?.unwrap_or(u64::MAX);
             if may_exceed(capacity, bytes, ETCD_EXPANSION) {
