@@ -22,10 +22,10 @@ struct Minimum {
     purpose: &'static str,
 }
 
-/// Only the main thread has this limit.
+/// Only the main thread has this limit. Unoptimised, the parsing of the options takes half of it.
 const STACK: Minimum = Minimum {
     resource: Resource::Stack,
-    bytes: MIB / 2,
+    bytes: MIB,
     option: "-s",
     setting: "LimitSTACK",
     purpose: "to start",

@@ -145,7 +145,7 @@ fn a_limit_on_stack_size_is_refused_or_survived() {
     let limit = Limit {
         name: "stack",
         option: "ulimit -s",
-        values: MIB / 8..MIB,
+        values: MIB / 8..2 * MIB,
         if_too_low: Outcome::Refused,
         fills_store: false,
     };
