@@ -262,7 +262,7 @@ fn the_limits_page_has_the_figures_of_the_protocols() {
         kv/redis/room MAX_REPLY script or transaction | @
         redis/blocking/mod MAX_COMMAND blocking command | @
         redis/blocking/read_ahead MAX_READ_AHEAD once @ of commands
-        kv/redis/commands/groups MAX_NAME consumer or a group | @
+        kv/collection/rows MAX_NAME consumer or a group | @
         redis/client/queue MAX_QUEUED transaction | # commands
         redis/client/queue MAX_QUEUE such as `COMMAND` | @
         redis/handlers/transactions MAX_NODE_WIDE `CONFIG` and `INFO` | #

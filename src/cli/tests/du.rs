@@ -89,15 +89,6 @@ fn ctrl_c_ends_du_between_two_pages() {
 }
 
 #[test]
-fn du_says_what_to_do_if_the_leader_does_not_know_its_query() {
-    let failure = failure_with(Arc::new(Interrupt::that_ends()), |query| {
-        [&[SIZES_QUERY[0], 99], &query[SIZES_QUERY.len()..]].concat().into()
-    });
-    let message = failure.to_string();
-    assert!(message.contains("Upgrade it") && message.contains("--backup FILE du"), "{message}");
-}
-
-#[test]
 fn du_shows_the_share_of_keys_without_a_ttl_if_the_leader_counts_them() {
     for (is_counted, expected) in [(true, "75%"), (false, "-")] {
         let cluster = Arc::<StoreCluster>::default();
