@@ -83,7 +83,8 @@ pub(crate) fn is_refused(reason: &str) -> bool {
 }
 
 /// Whether the store has refused a Redis read only because its cluster version is too low. A leader
-/// with a full disk does that: it cannot log the raise, so it holds no reads. Its successor can.
+/// with a full disk cannot log a higher version, and so refuses instead of holding the read. The
+/// client retries, because a node with space may take over.
 pub(super) fn is_before_raise(reason: &str) -> bool {
     reason == NOT_UPGRADED
 }

@@ -252,10 +252,11 @@ pub(crate) fn concerns_users(command: &[u8]) -> bool {
     )
 }
 
-/// Computes the user table as it would be after the log's unapplied commands. A node that restarts
-/// without a quorum applies nothing, and needs this table to let its users log in for diagnostics.
-/// Only changes to users are replayed, without their sessions, so a change counts even if its
-/// session had expired.
+/// Computes the user table as it would be after the log's unapplied commands.
+///
+/// A node that restarts without a quorum applies nothing, and needs this table to let its users log
+/// in for diagnostics. Only changes to users are replayed, without their sessions, so a change
+/// counts even if its session had expired.
 pub(crate) struct LoggedUsers<'a> {
     kv: &'a Kv,
     users: Users,

@@ -1,4 +1,5 @@
-//! Reads and checks the header, the keys, the users and the sessions of a state.
+//! Decodes the header, keys, users and sessions of a snapshot, in the [format](super) of any
+//! release. The bytes come from a disk or a peer, so malformed input is an error and not a panic.
 
 use std::io::{self, BufRead, BufReader, Read};
 

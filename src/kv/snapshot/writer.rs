@@ -1,4 +1,4 @@
-//! Writes numbers, keys and sessions, and the sections of a state in their order.
+//! Encodes the store in the [format](super) of its cluster version, which every member can read.
 
 use std::io::{self, BufWriter, Write};
 

@@ -113,9 +113,9 @@ impl EventLoop {
         }
         drain.is_closing.store(true, Ordering::SeqCst);
 
-        // A connection that moves between loops waits in a mailbox, where the check below cannot
-        // see it. A loop that has reported moves no more connections, so the mail that is read
-        // after the reports has them all. In the other order, the stop could cut off their replies.
+        // A connection on its way from another event loop is in this loop's mailbox, and not yet
+        // in `connections`. A loop that has reported the end of its drain sends no more of them. So
+        // read the reports first, or the node could stop while such a connection awaits a reply.
         let are_others_done = drain.are_others_done(local.signals.mailboxes.len());
         self.read_mail();
 

@@ -1,4 +1,4 @@
-//! Changes of a sequence, which split and merge the nodes of its tree.
+//! Inserts and removes entries, and splits and merges tree nodes to keep their sizes bounded.
 
 use std::mem;
 use std::ops::Range;
@@ -71,7 +71,9 @@ impl Packed {
         }
     }
 
-    /// Returns the nodes that follow this one if it has to split. May leave it empty.
+    /// Replaces `count` entries of this subtree by `new`. A node that overflows splits, and returns
+    /// its new right siblings, which the caller must insert. The caller must also remove this node
+    /// if it has lost all entries.
     fn splice_below(&mut self, mut start: Place, count: usize, new: Option<Entry>) -> Vec<Self> {
         let Some(Node::Branch(children)) = &mut self.node else {
             return self.splice_leaf(start, count, new);

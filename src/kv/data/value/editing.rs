@@ -1,4 +1,5 @@
-//! Appends to strings and overwrites of their parts, which turn a large one into a [`Rope`].
+//! Appends to strings, and overwrites parts of them. A large string becomes a [`Rope`], so that an
+//! edit does not copy all of it.
 
 use std::sync::{Arc, OnceLock};
 

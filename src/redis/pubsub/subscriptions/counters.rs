@@ -1,4 +1,5 @@
-//! Counts subscriptions, for the node's [reports](crate::redis::pubsub::counts) to the cluster.
+//! Counts this node's subscriptions by name and by subscriber. `PUBLISH` and `PUBSUB` answer for
+//! the whole cluster, so each node [reports](crate::redis::pubsub::counts) these counts.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;

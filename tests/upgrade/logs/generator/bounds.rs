@@ -113,7 +113,7 @@ impl Generator {
         let calls = vec![self.words("SET a 1"), self.words(&format!("XREAD {streams}"))];
         self.redis(&[Job::transaction(calls)]);
 
-        // The deliveries are counted only in the streams that the reply held.
+        // Records the delivery counts of a stream in the reply, and of one that was left out.
         self.run("XPENDING s0 group - + 1");
         self.run("XPENDING s19 group - + 1");
         self.run(&format!("DEL{keys}"));
