@@ -29,7 +29,7 @@ installs() { # NAME SOURCE...
 }
 
 from_crate() {
-    cargo package --quiet --locked --allow-dirty --no-verify --target-dir "$WORK"
+    cargo package --package raftkv --quiet --locked --allow-dirty --no-verify --target-dir "$WORK"
     (($(stat --format %s "$WORK"/package/raftkv-*.crate) < 10000000)) ||
         die "the crate exceeds the 10 MB that a registry takes"
     tar -xzmf "$WORK"/package/raftkv-*.crate -C "$WORK"
