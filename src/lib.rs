@@ -57,9 +57,9 @@
 /// Re-exports items that are public only with the feature `unstable`, and otherwise internal.
 macro_rules! unstable {
     (use $items:tt;) => {
-        #[cfg(feature = "unstable")]
+        #[cfg(any(test, feature = "unstable"))]
         pub use $items;
-        #[cfg(not(feature = "unstable"))]
+        #[cfg(not(any(test, feature = "unstable")))]
         #[allow(unused_imports)]
         pub(crate) use $items;
     };
@@ -81,9 +81,9 @@ mod resp;
 pub mod users;
 
 // Messages, files and sockets.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod net;
-#[cfg(all(feature = "server", not(feature = "unstable")))]
+#[cfg(all(feature = "server", not(any(test, feature = "unstable"))))]
 mod net;
 #[cfg(feature = "server")]
 pub mod storage;
@@ -105,9 +105,9 @@ pub mod client;
 pub mod embed;
 
 // The front ends for other protocols.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod frontend;
-#[cfg(all(feature = "server", not(feature = "unstable")))]
+#[cfg(all(feature = "server", not(any(test, feature = "unstable"))))]
 mod frontend;
 #[cfg(feature = "server")]
 pub mod redis;

@@ -26,7 +26,7 @@ mod globs;
 mod interrupt;
 mod loader;
 mod login;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod manual;
 mod migrate;
 mod output;
@@ -42,7 +42,7 @@ mod tests;
 
 pub use args::main;
 pub use subprocess::run_if_guard;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use {
     manual::command as described,
     parse::lexer::{line, split, unfinished, unline, word},
@@ -50,7 +50,7 @@ pub use {
 };
 
 /// Whether a line is a command, rather than blank or a comment. The error says what is wrong.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn is_command(line: &[u8]) -> Result<bool, String> {
     let parsed = parse::invocation::Invocation::parse_line(line);
     parsed.map(|invocation| invocation.is_some()).map_err(|error| error.to_string())

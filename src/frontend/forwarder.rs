@@ -329,7 +329,7 @@ impl Forwarder {
     }
 
     /// Ends the next backoff early, for tests. Returns whether there was one.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn skip_backoff(&self) -> bool {
         let mut dispatcher = self.dispatcher.lock();
         let due = dispatcher.due();

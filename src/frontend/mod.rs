@@ -80,7 +80,7 @@ impl Frontend {
     }
 
     /// A layer without the `forward` thread, which reaches only its own node. For tests.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn without_thread(context: NodeContext, clock: Clock) -> io::Result<Arc<Self>> {
         // Nothing waits on this waker: the caller polls.
         Self::new(context, clock, Waker::new(mio::Poll::new()?.registry(), mio::Token(0))?)

@@ -67,7 +67,7 @@ use exit::{Exit, Failure, explain};
 use settings::Action;
 
 /// The command line of `kvnode`, for its manual page and shell completions.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn described() -> clap::Command {
     // A manual page's NAME section takes one line.
     <Args as clap::CommandFactory>::command().about(env!("CARGO_PKG_DESCRIPTION"))

@@ -490,7 +490,7 @@ pub trait StateMachine: Send + 'static {
     // Optional: wrappers around another machine.
 
     /// The machine that this one wraps. If that is the store, a node treats both alike.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     fn wrapped(&self) -> &dyn std::any::Any
     where
         Self: Sized,
@@ -499,7 +499,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// The part of a snapshot that belongs to the [wrapped](Self::wrapped) machine.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     fn wrapped_snapshot(snapshot: &Self::Snapshot) -> &dyn std::any::Any {
         snapshot
     }

@@ -63,12 +63,12 @@ pub(crate) use client::handler::{
     ReadPause,
 };
 pub(crate) use client::local::LocalNode;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) use client::local::fake::FakeNodeApi;
 pub(crate) use client::local::{Identity, NodeApi, OnConfirmed, OnEvents};
 pub(crate) use client::login::LoginClient;
 pub(crate) use client::reply::{Kind, Replies, ReplyTo, RequestInfo};
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) use client::test_connection::TestConnection;
 pub use config::{Config, Limits};
 pub(crate) use conn::admission::LARGE as LARGE_REQUEST;
@@ -84,7 +84,7 @@ pub(crate) use event_loop::signals::Stopper;
 pub(crate) use event_loop::user_slots::LongCall;
 pub(crate) use event_loop::user_slots::{Sharing, UserRefusal, UserSlots};
 pub use peer::advertised::Advertised;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use peer::caller::CallerIs;
 pub use peer::sender::Peers;
 pub use service::ConfirmTimeout;

@@ -218,7 +218,7 @@ impl<S: StateMachine> Handle<S> {
     }
 
     /// Lets one tick pass, for a test in which time stands still.
-    #[cfg(any(feature = "shuttle", feature = "unstable"))]
+    #[cfg(any(test, feature = "shuttle", feature = "unstable"))]
     pub fn tick(&self) {
         self.shared.update_and_send(Replica::tick);
     }

@@ -75,7 +75,7 @@ mod runtime;
 mod shared;
 mod snapshot;
 mod startup;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod steps;
 mod store;
 #[cfg(test)]
@@ -98,12 +98,12 @@ pub use replica::output::End;
 #[cfg(feature = "cli")]
 pub(crate) use startup::FrontEnds;
 pub use startup::Node;
-#[cfg(all(feature = "cli", feature = "unstable"))]
+#[cfg(all(feature = "cli", any(test, feature = "unstable")))]
 pub(crate) use startup::self_repair::opening_once;
 pub use transport::{ProbeCallback, Transport};
 
 // For the simulator.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use replica::{
     Replica,
     apply_batch::{ApplyBudget, ApplyBudgets, ApplyScope, Read},

@@ -10,14 +10,14 @@ use crate::machine::StateMachine;
 
 /// The store that `machine` is or wraps.
 pub(super) fn of<S: StateMachine>(machine: &S) -> Option<&Kv> {
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     let machine = machine.wrapped();
     <dyn Any>::downcast_ref(machine)
 }
 
 /// The snapshot of the store that `snapshot` is or wraps.
 pub(super) fn snapshot_of<S: StateMachine>(snapshot: &S::Snapshot) -> Option<&kv::Snapshot> {
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     let snapshot = S::wrapped_snapshot(snapshot);
     <dyn Any>::downcast_ref(snapshot)
 }

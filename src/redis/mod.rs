@@ -49,7 +49,7 @@ mod slow_log;
 mod spikes;
 mod stats;
 mod subcommands;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod test_acceptor;
 mod time;
 mod unsupported;
@@ -60,8 +60,8 @@ mod waits;
 pub(crate) use acceptor::serve;
 pub use acceptor::{Options, host, host_with};
 pub use outage::OutageErrors;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use parser::{Found, Parser, ProtocolError};
 pub use pubsub::keyspace_events::EventClasses;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) use test_acceptor::host_alone;

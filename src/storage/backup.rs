@@ -436,7 +436,7 @@ fn check_empty(dir: &DataDir) -> Result<(), StorageError> {
 ///
 /// # Errors
 /// As [`restore`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn restore_in(
     from: Arc<dyn Disk>,
     file: &str,

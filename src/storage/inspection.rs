@@ -101,7 +101,7 @@ pub struct InspectedSnapshot {
 /// If the directory or its file `identity` cannot be read: [`StorageError::Io`],
 /// [`StorageError::WrongDirectory`], [`StorageError::Damaged`]. All other damage is reported in the
 /// [`Inspection`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn inspect(disk: Arc<dyn Disk>) -> Result<Inspection, StorageError> {
     inspect_with(disk, |_| Box::new(|_| Ok(())))
 }

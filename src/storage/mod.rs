@@ -165,7 +165,7 @@ unstable! {
         voter::{AddressBook, Identity, Origin, Peers, welcomes_needed},
     };
 }
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use {backup::restore_in, inspection::inspect, repair::finish_replacement};
 
 /// As `buffer.resize(len, 0)`, which takes several function calls per byte in an unoptimised build.

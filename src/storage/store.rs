@@ -180,7 +180,7 @@ impl Storage {
     ///
     /// # Panics
     /// If no snapshot covers the entries up to `up_to`.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn cut(&mut self, up_to: Index) -> Result<u64, StorageError> {
         self.unless_stopped(|storage| storage.compact(up_to).remove())
     }
@@ -190,7 +190,7 @@ impl Storage {
     ///
     /// # Panics
     /// If no snapshot covers the entries up to `up_to`.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn compact(&mut self, up_to: Index) -> ObsoleteSegments {
         let newest = self.newest_snapshot();
         assert!(

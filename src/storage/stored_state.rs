@@ -312,7 +312,7 @@ impl StoredState {
     }
 
     /// The state's entries after the snapshot, abridged.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn entries(&self) -> &[Entry] {
         &self.entries
     }

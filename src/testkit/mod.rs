@@ -25,38 +25,38 @@ pub use cluster::Cluster;
 pub use network::{Link, Network};
 
 // The tools of this project's own tests.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod budget;
-#[cfg(all(feature = "unstable", feature = "cli"))]
+#[cfg(all(any(test, feature = "unstable"), feature = "cli"))]
 pub mod etcd;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod hooked_disk;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod model;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod processes;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod proxy;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod recorder;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod redis;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod redis_request;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod resp;
-#[cfg(all(feature = "unstable", feature = "cli"))]
+#[cfg(all(any(test, feature = "unstable"), feature = "cli"))]
 pub mod server;
-#[cfg(all(feature = "unstable", feature = "cli"))]
+#[cfg(all(any(test, feature = "unstable"), feature = "cli"))]
 pub mod store;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 mod unreliable;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod waiters;
 
 #[cfg(test)]
 pub(crate) use redis::fake_node::FakeNode;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use {
     crate::frontend::forwarder::policy::{Delay, Policy as ForwardingPolicy},
     hooked_disk::{Access, HookedDisk},
@@ -71,14 +71,14 @@ pub use {
 };
 
 /// A size or a number of repetitions: `short` in `scripts/test.sh` without arguments, else `full`.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn scaled<T>(short: T, full: T) -> T {
     if std::env::var_os("RAFTKV_SHORT").is_some() { short } else { full }
 }
 
 /// The event loops of a test's node, so that a cluster has some with several and one with one.
 /// `RAFTKV_IO_THREADS` in the test's environment gives all nodes that number.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn io_threads(id: crate::raft::NodeId) -> usize {
     let chosen = std::env::var("RAFTKV_IO_THREADS").map(|text| text.parse().expect("a number"));
     chosen.unwrap_or([2, 4, 1][id as usize % 3])

@@ -7,13 +7,13 @@
 pub mod client;
 pub mod codec;
 pub(crate) mod embedded;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod frame;
-#[cfg(not(feature = "unstable"))]
+#[cfg(not(any(test, feature = "unstable")))]
 pub(crate) mod frame;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod handshake;
-#[cfg(not(feature = "unstable"))]
+#[cfg(not(any(test, feature = "unstable")))]
 pub(crate) mod handshake;
 #[cfg(feature = "cli")]
 pub(crate) mod json;

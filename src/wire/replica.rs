@@ -1,8 +1,8 @@
 //! How a node tells which history and which state it has.
 
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub mod gauge;
-#[cfg(not(feature = "unstable"))]
+#[cfg(not(any(test, feature = "unstable")))]
 pub(crate) mod gauge;
 pub(crate) mod release;
 

@@ -268,7 +268,7 @@ pub fn line(bytes: &[u8]) -> Cow<'_, str> {
 ///
 /// # Errors
 /// [`GrammarError`] if the text starts with a quote and is not one quoted word.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn unline(text: &[u8]) -> Result<Vec<u8>, GrammarError> {
     if text.first() != Some(&b'"') {
         return Ok(text.to_vec());

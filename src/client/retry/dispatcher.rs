@@ -187,19 +187,19 @@ impl<T> Dispatcher<T> {
     }
 
     /// Adds a server.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn learn(&mut self, address: &str) {
         self.routes.learn(address);
     }
 
     /// The open sessions.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn sessions(&self) -> impl Iterator<Item = crate::kv::SessionId> {
         self.clients.iter().flat_map(|client| client.sessions.ids())
     }
 
     /// Whether nothing is in flight.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -211,7 +211,7 @@ impl<T> Dispatcher<T> {
     }
 
     /// Begins a request.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn begin(&mut self, now: Duration, kind: RequestKind, context: T) {
         self.begin_for(Principal::Anonymous, now, kind, context);
     }

@@ -41,7 +41,7 @@ mod token;
 pub(crate) mod watch;
 
 pub(crate) use acceptor::serve;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) use gateway::routes::find as find_route;
 
 /// The release of etcd whose API is served. Clients choose features by it.

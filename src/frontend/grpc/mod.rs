@@ -22,7 +22,7 @@ mod message;
 mod response;
 mod session;
 mod status;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) mod stepped;
 #[cfg(test)]
 mod tests;

@@ -81,7 +81,7 @@ struct Acceptor {
 ///
 /// # Errors
 /// If a thread or a file descriptor cannot be created.
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn host(context: crate::net::NodeContext) -> io::Result<Box<dyn ProtocolServer>> {
     Frontend::start(context, |frontend| serve(frontend, None))
 }

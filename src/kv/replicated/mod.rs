@@ -199,13 +199,13 @@ impl Kv {
         self
     }
 
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub(crate) fn with_max_work(mut self, work: u64) -> Self {
         self.local.max_work = work;
         self
     }
 
-    #[cfg(all(feature = "unstable", feature = "cli"))]
+    #[cfg(all(any(test, feature = "unstable"), feature = "cli"))]
     pub(crate) fn with_redis_hook(mut self, hook: fn(&[u8])) -> Self {
         self.local.redis_hook = hook;
         self
@@ -292,7 +292,7 @@ impl Kv {
         }
     }
 
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub(crate) fn usage_outside_database_0(&self) -> u64 {
         self.keyspace.usage() - self.keyspace.db0.usage()
     }

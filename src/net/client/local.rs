@@ -1,6 +1,6 @@
 //! Direct access from a plug-in protocol to its own node, without a connection.
 
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) mod fake;
 
 use std::any::Any;

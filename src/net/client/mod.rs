@@ -5,5 +5,5 @@ pub(crate) mod local;
 pub(crate) mod login;
 pub(crate) mod protocol;
 pub(crate) mod reply;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) mod test_connection;

@@ -47,7 +47,7 @@ use accept::Acceptor;
 use mailbox::Mailbox;
 use signals::FIRST_LOOP;
 
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(super) use connecting::client_bounds;
 #[cfg(test)]
 pub(super) use placement::TURNS_BEFORE_MOVE;

@@ -67,7 +67,7 @@ impl LoopSignals {
     }
 
     /// For tests without an event loop.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub(crate) fn unpolled() -> io::Result<Arc<Self>> {
         Ok(Self::new(vec![Waker::new(mio::Poll::new()?.registry(), mio::Token(0))?]))
     }

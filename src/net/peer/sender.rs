@@ -17,7 +17,7 @@ pub struct Peers {
 
 impl Peers {
     /// Whether a message travels on the second connection to its peer. For the simulator.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_bulk(envelope: &Envelope) -> bool {
         Bulk::carries(envelope)
     }

@@ -66,7 +66,7 @@ pub(super) fn end<S: StateMachine>(shared: &Shared<S>, rest: &mut Entries<S::Rep
 }
 
 /// Implements [`Shared::begin_slow_command`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) fn begin_for_batch<S: StateMachine>(shared: &Shared<S>) -> bool {
     let mut machine = shared.execution.machine.lock();
     let machine = &mut *machine;
@@ -80,7 +80,7 @@ pub(crate) fn begin_for_batch<S: StateMachine>(shared: &Shared<S>) -> bool {
 }
 
 /// Implements [`Shared::end_slow_command`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) fn end_for_batch<S: StateMachine>(shared: &Shared<S>) {
     let mut machine = shared.execution.machine.lock();
     if let Some((batch, _)) = &mut machine.taken {

@@ -50,14 +50,14 @@ use state::{Machine, StateCopy};
 const SLOW_BATCH: Duration = Duration::from_millis(2);
 
 /// Implements [`Shared::begin_apply`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn begin_apply<S: StateMachine>(shared: &Shared<S>) -> bool {
     let mut machine = shared.execution.machine.lock();
     take_batch(&mut machine, shared, shared.apply_budgets().own)
 }
 
 /// Implements [`Shared::finish_apply`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn finish_apply<S: StateMachine>(shared: &Shared<S>) -> Result<(), NodeError> {
     apply_with_large_reads(shared.execution.machine.lock(), shared)
 }

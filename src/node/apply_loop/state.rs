@@ -68,14 +68,14 @@ impl<S: StateMachine> ApplyState<S> {
         self.gauges.lock().clone()
     }
 
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn installing(&self) -> Option<SnapshotMeta> {
         let machine = self.machine.lock();
         let (batch, _) = machine.taken.as_ref()?;
         batch.install.clone()
     }
 
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn executed(&self) -> crate::raft::EntryId {
         self.machine.lock().applier.last()
     }

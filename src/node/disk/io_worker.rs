@@ -72,7 +72,7 @@ impl IoWorker {
     }
 
     /// The last entry of the received snapshot that the next step renames, if any.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn placing(&self) -> Option<EntryId> {
         match self.current {
             Some(Job::Place(last, _)) => Some(last),
@@ -81,13 +81,13 @@ impl IoWorker {
     }
 
     /// Whether there is a job to run.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
     }
 
     /// Whether the next step removes files of the log.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_removing(&self) -> bool {
         matches!(self.current, Some(Job::Remove(_)))
     }

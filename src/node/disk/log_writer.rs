@@ -32,20 +32,20 @@ impl LogWriter {
     }
 
     /// The write that the next step makes durable.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn under_way(&self) -> Option<&Write> {
         self.in_flight.as_ref()
     }
 
     /// Whether the write waits for disk space. Its term and vote are durable, its entries
     /// unwritten.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn waits_for_space(&self) -> bool {
         self.waits
     }
 
     /// The files of the log on disk.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn storage(&mut self) -> &mut Storage {
         &mut self.storage
     }

@@ -116,7 +116,7 @@ impl RejoinCheck {
     }
 
     /// The addresses to ask in the next round.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn addresses(&self) -> &BTreeSet<String> {
         &self.addresses
     }

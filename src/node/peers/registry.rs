@@ -256,7 +256,7 @@ impl RegistryWriter {
     }
 
     /// Whether there is something to write.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_busy(&self) -> bool {
         self.registry.next().is_some()
     }

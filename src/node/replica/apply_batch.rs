@@ -32,7 +32,7 @@ pub struct ApplyBudget {
 
 impl ApplyBudget {
     /// No limits.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub const EVERYTHING: Self = Self {
         log_bytes: usize::MAX,
         reply_bytes: usize::MAX,

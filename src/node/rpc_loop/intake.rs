@@ -97,7 +97,7 @@ impl<S: StateMachine> Intake<S> {
     }
 
     /// Queues a linearizable read.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn query(&mut self, query: Bytes, timeout: Duration, waiter: Waiter<S::Reply>) {
         self.route(0, query, timeout, waiter);
     }

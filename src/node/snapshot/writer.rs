@@ -80,13 +80,13 @@ impl<S: StateMachine> Snapshotter<S> {
     }
 
     /// Whether a snapshot is in progress.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn is_busy(&self) -> bool {
         self.current.is_some()
     }
 
     /// If the next step gives the snapshot its final name, the last entry of that snapshot.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn placing(&self) -> Option<EntryId> {
         match self.current {
             Some(Stage::Sealed(last, _)) => Some(last),

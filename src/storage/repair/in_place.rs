@@ -118,7 +118,7 @@ pub(in crate::storage) fn finish(dir: &DataDir) -> Result<Vec<String>, StorageEr
 ///
 /// # Errors
 /// [`StorageError::Io`].
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub fn finish_replacement(disk: Arc<dyn Disk>) -> Result<(), StorageError> {
     finish(&DataDir::new(disk)).map(drop)
 }

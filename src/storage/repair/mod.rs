@@ -20,7 +20,7 @@ mod survivor;
 pub use damaged::DamagedDir;
 #[cfg(test)]
 pub(super) use damaged::SetAside;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub use in_place::finish_replacement;
 pub use siblings::{finish_interrupted, interrupted_recovery};
 pub use survivor::{Recovery, Survivor, finish_recovery};

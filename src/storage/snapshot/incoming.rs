@@ -46,7 +46,7 @@ impl Incoming {
 
     /// The last entry and members of the snapshot that is being received, as its sender announced
     /// them.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
@@ -93,7 +93,7 @@ impl Incoming {
     /// [`StorageError::Superseded`] if there is a newer one by now; [`StorageError::Io`]. After an
     /// error this snapshot does not exist. Only if the sync of the directory failed, it may exist
     /// after a restart.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn finish(self) -> Result<super::SnapshotInfo, StorageError> {
         self.seal()?.place()
     }

@@ -78,7 +78,7 @@ impl Charge {
     }
 
     /// For a request that bypasses the inbox.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn none() -> Self {
         Self { _claims: [(); 2].map(|()| Pool::fixed(0).charge(0)) }
     }

@@ -11,7 +11,7 @@ mod page;
 mod request;
 mod serve;
 mod source;
-#[cfg(feature = "unstable")]
+#[cfg(any(test, feature = "unstable"))]
 pub(crate) mod stepped;
 #[cfg(test)]
 mod tests;

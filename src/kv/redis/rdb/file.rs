@@ -168,7 +168,7 @@ impl<R: Read> File<R> {
     }
 
     /// The type of the last key, and the file's version.
-    #[cfg(feature = "unstable")]
+    #[cfg(any(test, feature = "unstable"))]
     pub fn encoding(&self) -> (u8, u16) {
         (self.kind, self.version)
     }
