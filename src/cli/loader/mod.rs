@@ -76,6 +76,8 @@ pub struct Loader<'a> {
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
+    /// What the command has written besides those keys, so that no error says "not executed".
+    pub also_written: Option<&'static str>,
     /// Keys that were left out because their deadline had passed.
     pub expired: u64,
     /// If set, keys that exist are left as they are, and listed here.
@@ -102,6 +104,7 @@ impl<'a> Loader<'a> {
             bytes: 0,
             open: None,
             written: 0,
+            also_written: None,
             expired: 0,
             existing: None,
             guard: None,
@@ -216,10 +219,14 @@ impl<'a> Loader<'a> {
             }
         }
 
-        self.examine(&refused)?;
-        // A staging key whose deadline has passed on the way cannot be renamed.
-        if needs_time && !refused.is_empty() {
-            now_ms = self.time()?;
+        // After a failed request nothing more is asked: a second error would hide that the first
+        // one's outcome is unknown.
+        if !refused.is_empty() {
+            self.examine(&refused)?;
+            // A staging key whose deadline has passed on the way cannot be renamed.
+            if needs_time {
+                now_ms = self.time()?;
+            }
         }
         let mut left = Vec::new();
         for ((write, since), result) in sent.into_iter().zip(results) {
@@ -276,12 +283,15 @@ impl<'a> Loader<'a> {
         self.clerk.redis(jobs)
     }
 
-    fn failure(&mut self, error: Error) -> Failure {
+    pub fn failure(&mut self, error: Error) -> Failure {
         if error.kind() != Kind::No && !self.interrupt.is_set() {
             // Deleting a staging key would only wait for another timeout.
             self.open = None;
         }
-        Failure::after_writing(self.written, self.verb, error)
+        match self.also_written {
+            Some(done) if self.written == 0 && error.kind() != Kind::No => error.after(done).into(),
+            _ => Failure::after_writing(self.written, self.verb, error),
+        }
     }
 
     /// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.

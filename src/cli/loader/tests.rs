@@ -2,7 +2,8 @@
 //! compared exactly.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +12,9 @@ use parking_lot::Mutex;
 use super::{BATCH_BYTES, Key, Loader};
 use crate::cli::error::Failure;
 use crate::cli::interrupt::Interrupt;
-use crate::client::{Answered, CallError, Clerk, Options, Stop, Transport, transaction};
+use crate::client::{
+    Answered, CallError, Canceller, Clerk, Kind, Options, Stop, Transport, transaction,
+};
 use crate::kv::collection::rows::RowType;
 use crate::kv::{Command, Kv, Life, Limits, Maintenance, Record, Reply};
 use crate::machine::{At, StateMachine};
@@ -147,6 +150,61 @@ impl Transport for Store {
         let mut bytes = Vec::new();
         Kv::encode_reply(&reply, &mut bytes);
         Ok(Answer::Reply(bytes.into()).into())
+    }
+}
+
+/// Cancels every call from one request on.
+pub struct Cancelling {
+    inner: Arc<dyn Transport>,
+    /// The number of that request, from 0.
+    first: u64,
+    /// Whether that request is executed, so that only its answer is lost.
+    is_executed: bool,
+    calls: AtomicU64,
+    canceller: OnceLock<Canceller>,
+    /// If present, it is set as by Ctrl-C.
+    interrupt: Option<Arc<Interrupt>>,
+}
+
+impl Cancelling {
+    /// Every request with both fates. The caller ends the sequence.
+    pub fn cases() -> impl Iterator<Item = (u64, bool)> {
+        (0..).flat_map(|first| [(first, false), (first, true)])
+    }
+
+    /// A client of the same servers as `clerk`.
+    pub fn clerk(clerk: &Clerk, case: (u64, bool), interrupt: Option<Arc<Interrupt>>) -> Clerk {
+        let ((first, is_executed), inner) = (case, clerk.transport());
+        let (calls, canceller) = Default::default();
+        let link = Arc::new(Self { inner, first, is_executed, calls, canceller, interrupt });
+        let clerk = Clerk::over(link.clone(), clerk.servers(), clerk.options().clone()).unwrap();
+        link.canceller.get_or_init(|| clerk.canceller());
+        clerk
+    }
+}
+
+impl Transport for Cancelling {
+    fn call(
+        &self,
+        server: &str,
+        ask: &Ask,
+        known: Index,
+        timeout: Duration,
+        stop: &Stop,
+    ) -> Result<Answered, CallError> {
+        let number = self.calls.fetch_add(1, Ordering::SeqCst);
+        if number < self.first {
+            return self.inner.call(server, ask, known, timeout, stop);
+        }
+        let error = if number == self.first && self.is_executed {
+            self.inner.call(server, ask, known, timeout, stop)?;
+            CallError::Lost
+        } else {
+            CallError::NotSent
+        };
+        self.interrupt.iter().for_each(|interrupt| interrupt.press());
+        self.canceller.wait().cancel();
+        Err(error("cancelled".into()))
     }
 }
 
@@ -352,4 +410,19 @@ fn a_load_deletes_only_the_staging_keys_of_its_own_key() {
         loader.finish().unwrap();
     });
     assert_eq!(run(&clerk, &format!("EXISTS k {}; DBSIZE", kept.join(" "))), ":7 :7");
+}
+
+#[test]
+fn transactions_that_take_several_requests_are_called_not_executed_only_if_none_has_run() {
+    let mut has_run_in_part = false;
+    for first in 0.. {
+        let clerk = store("SETRANGE large 4000000 v");
+        let commands = [["incr", "count"], ["get", "large"]].map(|it| it.map(Bytes::from).into());
+        let jobs = vec![transaction(0, commands); 8];
+        let Err(error) = Cancelling::clerk(&clerk, (first, false), None).redis(jobs) else { break };
+        let has_run = run(&clerk, "EXISTS count") == ":1";
+        assert_eq!(error.kind() == Kind::Unknown, has_run, "wrong verdict: {error}");
+        has_run_in_part |= has_run;
+    }
+    assert!(has_run_in_part);
 }

@@ -96,7 +96,7 @@ pub(super) fn export(libraries: &Libraries, out: &mut dyn Write) -> Result<(), F
 }
 
 /// Loads a library, and replaces one of the same name.
-pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
+pub fn import(code: Bytes, sink: &mut Sink) -> Result<(), Failure> {
     if !sink.prefix.is_empty() {
         return Ok(());
     }
@@ -108,7 +108,7 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
     };
     let what = format!("library {}", name.escape_ascii());
 
-    if sink.loader.is_none() {
+    let Some(loader) = &mut sink.loader else {
         // Like loading a library, this query needs an administrator.
         let is_denied = sink.forecast.is_some()
             && matches!(sink.clerk.first_revision(), Err(Error::Denied { .. }));
@@ -118,14 +118,17 @@ pub fn import(code: Bytes, sink: &Sink) -> Result<(), Failure> {
             sink.report.note(&format!("{what} would be imported"));
         }
         return Ok(());
-    }
+    };
 
     let words = vec!["loadlibrary".into(), code, "replace".into()];
     match load(sink.clerk, words) {
-        Ok(()) => sink.report.note(&format!("{what} imported")),
+        Ok(()) => {
+            loader.also_written = Some("a library was imported before the error");
+            sink.report.note(&format!("{what} imported"));
+        }
         Err(Error::No { reason, .. }) => sink.report.skip(&what, &reason),
         Err(error @ Error::Denied { .. }) => sink.report.skip(&what, &error.to_string()),
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(loader.failure(error)),
     }
     Ok(())
 }

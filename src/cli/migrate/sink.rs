@@ -253,7 +253,9 @@ impl Sink<'_> {
     pub fn start_over(&mut self) -> Result<(), Failure> {
         if let Some(loader) = &mut self.loader {
             loader.flush()?;
-            loader.written = 0;
+            if std::mem::take(&mut loader.written) > 0 {
+                loader.also_written = Some("an earlier copy was imported before the error");
+            }
             loader.expired = 0;
         }
         self.accepted = 0;

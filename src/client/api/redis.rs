@@ -69,10 +69,16 @@ impl Clerk {
         let mut done = vec![(Ok(Vec::new()), 0); jobs.len()];
         let mut places: Vec<usize> = (0..jobs.len()).collect();
         let mut request = request_of(jobs);
-        let mut is_logged = request.traits().is_some_and(|traits| traits.are(WRITE));
+        let writes = request.traits().is_some_and(|traits| traits.are(WRITE));
+        let mut is_logged = writes;
 
         while !places.is_empty() {
-            let results = self.send_redis(&request, is_logged)?;
+            let results = match self.send_redis(&request, is_logged) {
+                Err(error) if writes && places.len() < done.len() => {
+                    return Err(error.after("a part of a batch has run"));
+                }
+                results => results?,
+            };
             let server = self.leader().unwrap_or_default();
 
             let jobs = std::mem::take(&mut request.jobs);

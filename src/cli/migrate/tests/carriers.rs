@@ -13,14 +13,16 @@ use tempfile::TempDir;
 use crate::cli::batch;
 use crate::cli::commands::backup::contents::Contents;
 use crate::cli::dispatch::{Backend, Session};
+use crate::cli::error::exit;
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::tests::Store;
-use crate::cli::migrate::unix_ms;
+use crate::cli::loader::tests::{Cancelling, Store};
+use crate::cli::migrate::{libraries, unix_ms};
 use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::client::{Clerk, Options, transaction};
-use crate::kv::{Content, Expiry, LATEST_TIME_QUERY, Life, Maintenance};
-use crate::testkit::scaled;
+use crate::kv::{Content, Expiry, Kv, LATEST_TIME_QUERY, Life, Maintenance};
+use crate::machine::StateMachine;
+use crate::testkit::{Cluster, scaled};
 
 /// Clusters in 2001 and in 2096, for which the clock of `kvcli` is far ahead and far behind.
 const EPOCHS_MS: [u64; 2] = [1_000_000_000_000, 4_000_000_000_000];
@@ -177,6 +179,51 @@ fn keys_and_fields_end_at_their_deadline_whatever_file_has_carried_them() {
                     .take_while(|(it, _)| it.1 == name.1)
                     .any(|(_, ttl_ms)| *ttl_ms <= 2 * step_ms + 1);
             assert!(!is_late || is_kept_by_fields, "{case}: {name:?} outlives its deadline");
+        }
+    }
+}
+
+#[test]
+fn a_load_is_called_not_executed_only_if_it_wrote_nothing() {
+    // Only a node can compile a library.
+    let cluster = Cluster::of_stores(1);
+    let clerk = cluster.clerk();
+    let code = "#!lua name=one\nredis.register_function('one', function() return 1 end)";
+    libraries::load(&clerk, vec!["loadlibrary".into(), code.into()]).unwrap();
+    for (database, command) in [(0, "SET a v"), (0, "SET b v EX 9000"), (3, "RPUSH c v")] {
+        execute(&clerk, database, command);
+    }
+
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().display();
+    for save in ["backup @/backup", "export @/lines", "export @/rdb --format rdb --for redis-7.4"] {
+        let save = save.replace('@', &path.to_string());
+        assert_eq!(kvcli(cluster.clerk(), Backend::Other, &save).0, exit::DONE, "{save}");
+    }
+    // This has the library at its other end.
+    let lines = fs::read_to_string(format!("{path}/lines")).unwrap();
+    fs::write(format!("{path}/reversed"), Vec::from_iter(lines.lines().rev()).join("\n")).unwrap();
+
+    let count_items = || {
+        let keys = cluster.node(1).with_machine(Kv::snapshot).records(0).count();
+        keys + libraries::names(&clerk).unwrap().len()
+    };
+    for load in ["restore @/backup", "import @/lines", "import @/reversed", "import @/rdb"] {
+        let load = load.replace('@', &path.to_string());
+        for case in Cancelling::cases() {
+            for (database, command) in [(0, "FLUSHDB"), (3, "FLUSHDB"), (0, "FLUSHLIBRARIES")] {
+                execute(&clerk, database, command);
+            }
+            let cancelling = Cancelling::clerk(&clerk, case, None);
+            let (code, _, errors) = kvcli(cancelling, Backend::Other, &load);
+            if code == exit::DONE {
+                assert_eq!(count_items(), 4, "{load}");
+                break;
+            }
+            if count_items() > 0 {
+                assert_eq!(code, exit::UNKNOWN, "something is written, but: {errors}");
+                assert!(!errors.contains("not executed"), "something is written, but: {errors}");
+            }
         }
     }
 }

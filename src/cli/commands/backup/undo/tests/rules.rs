@@ -2,6 +2,8 @@
 
 use super::super::survey::MAX_OTHERS;
 use super::*;
+use crate::cli::error::exit;
+use crate::cli::loader::tests::Cancelling;
 use crate::kv::MAX_DELETED;
 
 const YES: UndoArgs = UndoArgs { includes_leased: false, is_dry_run: false, is_confirmed: true };
@@ -215,4 +217,25 @@ fn a_deletion_that_is_undone_is_not_saved_again() {
         assert_eq!(site.undo(id), ([1, 0, 0, 0, 0], 0));
     }
     assert!(!ids.iter().any(|id| site.has_file(*id, None)));
+}
+
+#[test]
+fn a_cancelled_undo_is_called_not_executed_only_if_it_restored_nothing() {
+    let mut has_restored_in_doubt = false;
+    for case in Cancelling::cases() {
+        let site = Site::new();
+        site.redis(1, "set a v;rpush b v");
+        let id = site.redis(1, "flushdb");
+        let interrupt = Arc::new(Interrupt::that_ends());
+        let _busy = interrupt.begin();
+        let clerk = Cancelling::clerk(&site.clerk, case, Some(interrupt.clone()));
+        let directories = [(); 2].map(|()| site.directory.path().into());
+        let undo = Undo::new(&clerk, id, None, &YES, directories, &interrupt);
+        let Err(failure) = undo.and_then(|undo| undo.run()) else { break };
+        if !site.names(1).is_empty() {
+            assert_eq!(failure.code(), exit::UNKNOWN, "keys are back, but: {failure}");
+            has_restored_in_doubt = true;
+        }
+    }
+    assert!(has_restored_in_doubt);
 }
