@@ -386,7 +386,8 @@ fn the_old_jobs_of_a_skipped_queue_come_back_by_the_steps_of_the_manual() {
     let as_written = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
     let varied = as_written.replace(r#""db":3,"#, r#""type":"#).replace("RIGHT LEFT", "LEFT RIGHT");
     for (database, steps) in [(3, as_written), (0, &varied)] {
-        let script = format!("set -e; mkdir -p \"$TMPDIR\"; file=$(echo undo-*.backup)\n{steps}");
+        let start = r#"set -e; mkdir -p "$TMPDIR"; file=$(echo undo-*.backup)"#;
+        let script = format!("{start}\n{steps}{steps}rm \"$file.jobs\"");
         let url = format!("redis://{}/{database}", cluster.address(1));
         said(shell(&cluster, &script).env("url", url));
     }
