@@ -189,7 +189,7 @@ fn a_load_is_called_not_executed_only_if_it_wrote_nothing() {
     let cluster = Cluster::of_stores(1);
     let clerk = cluster.clerk();
     let code = "#!lua name=one\nredis.register_function('one', function() return 1 end)";
-    libraries::load(&clerk, vec!["loadlibrary".into(), code.into()]).unwrap();
+    libraries::load(&clerk, vec!["loadlibrary".into(), code.into(), "replace".into()]).unwrap();
     for (database, command) in [(0, "SET a v"), (0, "SET b v EX 9000"), (3, "RPUSH c v")] {
         execute(&clerk, database, command);
     }
