@@ -139,7 +139,12 @@ impl Transport for Store {
                 if let Err(reason) = state.kv.gate()(command) {
                     return Ok(Answer::Invalid(reason).into());
                 }
-                state.apply(command)
+                if Kv::needs_evaluation(command) {
+                    let at = At { index: state.at.index + 1, ..state.at };
+                    state.apply(&state.kv.evaluate(at, command))
+                } else {
+                    state.apply(command)
+                }
             }
             Ask::Query(query) if state.unknown_query == Some(query) => {
                 Reply::Refused("this is not a query of the store".into())

@@ -20,9 +20,8 @@ use crate::cli::migrate::{libraries, unix_ms};
 use crate::cli::parse::invocation::Invocation;
 use crate::cli::parse::request::Format;
 use crate::client::{Clerk, Options, transaction};
-use crate::kv::{Content, Expiry, Kv, LATEST_TIME_QUERY, Life, Maintenance};
-use crate::machine::StateMachine;
-use crate::testkit::{Cluster, scaled};
+use crate::kv::{Content, Expiry, LATEST_TIME_QUERY, Life, Maintenance};
+use crate::testkit::scaled;
 
 /// Clusters in 2001 and in 2096, for which the clock of `kvcli` is far ahead and far behind.
 const EPOCHS_MS: [u64; 2] = [1_000_000_000_000, 4_000_000_000_000];
@@ -185,42 +184,33 @@ fn keys_and_fields_end_at_their_deadline_whatever_file_has_carried_them() {
 
 #[test]
 fn a_load_is_called_not_executed_only_if_it_wrote_nothing() {
-    // Only a node can compile a library.
-    let cluster = Cluster::of_stores(1);
-    let clerk = cluster.clerk();
+    let source = Store::with_clock(EPOCHS_MS[0]);
     let code = "#!lua name=one\nredis.register_function('one', function() return 1 end)";
-    libraries::load(&clerk, vec!["loadlibrary".into(), code.into(), "replace".into()]).unwrap();
-    for (database, command) in [(0, "SET a v"), (0, "SET b v EX 9000"), (3, "RPUSH c v")] {
-        execute(&clerk, database, command);
+    let words = vec!["loadlibrary".into(), code.into(), "replace".into()];
+    libraries::load(&source.clerk(), words).unwrap();
+    for (database, command) in [(0, "SET a v"), (0, "SET b v PX 9000"), (3, "RPUSH c v")] {
+        execute(&source.clerk(), database, command);
     }
 
-    let directory = TempDir::new().unwrap();
-    let path = directory.path().display();
-    for save in ["backup @/backup", "export @/lines", "export @/rdb --format rdb --for redis-7.4"] {
-        let save = save.replace('@', &path.to_string());
-        assert_eq!(kvcli(cluster.clerk(), Backend::Other, &save).0, exit::DONE, "{save}");
-    }
-    // This has the library at its other end.
-    let lines = fs::read_to_string(format!("{path}/lines")).unwrap();
-    fs::write(format!("{path}/reversed"), Vec::from_iter(lines.lines().rev()).join("\n")).unwrap();
+    let carriers = CARRIERS.map(|carrier| (carrier, TempDir::new().unwrap()));
+    let mut loads = Vec::from_iter(carriers.iter().map(|(it, to)| it.save(&source, to, "")));
+    // This file has the library at its other end.
+    let lines = succeed(&source, "export");
+    let reversed = carriers[0].1.path().join("reversed");
+    fs::write(&reversed, Vec::from_iter(lines.lines().rev()).join("\n")).unwrap();
+    loads.push(format!("import {}", reversed.display()));
 
-    let count_items = || {
-        let keys = cluster.node(1).with_machine(Kv::snapshot).records(0).count();
-        keys + libraries::names(&clerk).unwrap().len()
-    };
-    for load in ["restore @/backup", "import @/lines", "import @/reversed", "import @/rdb"] {
-        let load = load.replace('@', &path.to_string());
+    for load in loads {
         for case in Cancelling::cases() {
-            for (database, command) in [(0, "FLUSHDB"), (3, "FLUSHDB"), (0, "FLUSHLIBRARIES")] {
-                execute(&clerk, database, command);
-            }
-            let cancelling = Cancelling::clerk(&clerk, case, None);
-            let (code, _, errors) = kvcli(cancelling, Backend::Other, &load);
+            let target = Store::with_clock(EPOCHS_MS[0]);
+            let clerk = Cancelling::clerk(&target.clerk(), case, None);
+            let (code, _, errors) = kvcli(clerk, Backend::Other, &load);
+            let items = target.records().len() + libraries::names(&target.clerk()).unwrap().len();
             if code == exit::DONE {
-                assert_eq!(count_items(), 4, "{load}");
+                assert_eq!(items, 4, "{load}");
                 break;
             }
-            if count_items() > 0 {
+            if items > 0 {
                 assert_eq!(code, exit::UNKNOWN, "something is written, but: {errors}");
                 assert!(!errors.contains("not executed"), "something is written, but: {errors}");
             }
