@@ -27,8 +27,8 @@ source "$ROOT/scripts/checks/stages.sh"
 
 export RAFTKV_SIM_SECONDS=${RAFTKV_SIM_SECONDS:-0}
 SOAK_SECONDS=${RAFTKV_SOAK_SECONDS:-30}
-# Ends a test program that hangs. The slowest needs a quarter of an hour on two cores.
-RUNNER='timeout --foreground --verbose 45m'
+# Ends a test program that hangs. With --long, the slowest needs up to an hour on two slow cores.
+RUNNER='timeout --foreground --verbose 90m'
 FAILED=()
 # For each test that cannot run here, what it lacks.
 declare -A SKIPPED=()

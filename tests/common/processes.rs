@@ -65,6 +65,14 @@ impl Cluster {
         Self { processes: ProcessCluster::new(kvnode, dir, size).unwrap(), is_bank: false }
     }
 
+    /// Runs the `kvnode` of `RAFTKV_BIN_DIR` from the next start on, if that is set.
+    pub fn use_prebuilt_nodes(&mut self) {
+        if let Some(programs) = std::env::var_os("RAFTKV_BIN_DIR") {
+            let kvnode = Path::new(&programs).join("kvnode");
+            self.ids().into_iter().for_each(|id| self.processes.run(id, &kvnode));
+        }
+    }
+
     /// As [`not_started`](Self::not_started), for the store or the bank.
     pub fn prepare<S: Subject>(size: u64) -> Self {
         let mut cluster = Self::not_started(size);

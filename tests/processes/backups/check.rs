@@ -102,10 +102,8 @@ fn configure(cluster: &mut Cluster, directory: &Path) {
     let options = format!("--backup-keep {KEEP} --election-ms {} --backup-dir", STEADY.as_millis());
     for id in cluster.ids() {
         cluster.give(id, &Vec::from_iter(options.split(' ').chain(directory.to_str())));
-        if let Some(programs) = env::var_os("RAFTKV_BIN_DIR") {
-            (**cluster).run(id, Path::new(&programs).join("kvnode"));
-        }
     }
+    cluster.use_prebuilt_nodes();
 }
 
 /// Node 1's archive, whose path selects the cluster's lineage.

@@ -1,12 +1,14 @@
 //! Rolling restarts under load on all protocols. No client repeats a request, so the store must end
 //! up with exactly the writes that were acknowledged.
+//!
+//! `RAFTKV_RESTART_CLUSTERS` repeats the long test, and `RAFTKV_BIN_DIR` chooses another `kvnode`.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{env, thread};
 
 use parking_lot::Mutex;
 use raftkv::testkit::resp::{Version, read_reply};
@@ -14,7 +16,7 @@ use raftkv::testkit::resp::{Version, read_reply};
 use super::{assert_clean, keys, put};
 use crate::common::processes::Cluster;
 use crate::common::resp::strings;
-use crate::common::{PATIENCE, grpc, wait_for_count};
+use crate::common::{PATIENCE, STEADY, grpc, wait_for_count};
 use crate::processes::load::Load;
 
 #[derive(Clone, Copy, Debug)]
@@ -142,7 +144,11 @@ fn http_response(connection: &mut BufReader<TcpStream>) -> io::Result<()> {
 }
 
 fn restart_under_load(restarts: usize) {
-    let mut cluster = Cluster::steady(3, &[]);
+    let mut cluster = Cluster::start_as(3, |cluster| {
+        let election = STEADY.as_millis().to_string();
+        (1..=3).for_each(|id| cluster.give(id, &["--election-ms", &election]));
+        cluster.use_prebuilt_nodes();
+    });
     cluster.await_newest_version();
     let clients = &Clients::default();
     let native = Load::start(&cluster, 1);
@@ -192,7 +198,8 @@ fn a_rolling_restart_loses_no_job_and_leaves_no_executed_request_unanswered() {
 }
 
 #[test]
-fn a_hundred_restarts_lose_no_job_and_leave_no_executed_request_unanswered() {
+fn ten_restarts_lose_no_job_and_leave_no_executed_request_unanswered() {
     // In one cluster, each start would replay more than the last.
-    (0..10).for_each(|_| restart_under_load(10));
+    let clusters = env::var("RAFTKV_RESTART_CLUSTERS").map_or(1, |it| it.parse().unwrap());
+    (0..clusters).for_each(|_: u32| restart_under_load(10));
 }
