@@ -76,7 +76,8 @@ pub struct Loader<'a> {
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
-    /// What the command has written besides those keys, so that no error says "not executed".
+    /// Names a write that `written` does not count, such as a library. Without this text, a failure
+    /// before the first key would say "not executed" although the cluster has changed.
     pub also_written: Option<&'static str>,
     /// Keys that were left out because their deadline had passed.
     pub expired: u64,

@@ -1,4 +1,5 @@
-//! Encodes the store in the [format](super) of its cluster version, which every member can read.
+//! Writes the store's snapshot. The cluster version selects the [format](super), because a member
+//! that still runs an older release could not install a snapshot in the newest one.
 
 use std::io::{self, BufWriter, Write};
 

@@ -1,4 +1,5 @@
-//! Inserts and removes entries, and splits and merges tree nodes to keep their sizes bounded.
+//! Inserts and removes the entries of a packed sequence. An edit copies the tree nodes that a clone
+//! shares, so full nodes split to keep that copy small, and small nodes merge to save memory.
 
 use std::mem;
 use std::ops::Range;

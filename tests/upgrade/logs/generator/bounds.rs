@@ -113,7 +113,8 @@ impl Generator {
         let calls = vec![self.words("SET a 1"), self.words(&format!("XREAD {streams}"))];
         self.redis(&[Job::transaction(calls)]);
 
-        // Records the delivery counts of a stream in the reply, and of one that was left out.
+        // The reply includes s0 and has no room for s19. These reads put both delivery counts into
+        // the recording, so a replay fails if a later release counts the omitted stream otherwise.
         self.run("XPENDING s0 group - + 1");
         self.run("XPENDING s19 group - + 1");
         self.run(&format!("DEL{keys}"));
