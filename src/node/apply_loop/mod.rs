@@ -250,8 +250,7 @@ fn apply_batch<S: StateMachine>(
         shared.wake(Task::Apply);
     }
 
-    // Before the replies, so that a client finds its own write in the node's statistics.
-    publish(machine, shared);
+    machine.publish(shared);
     machine.answers.send(shared, is_batch.then_some(began));
 
     let has_moved = report(machine, shared, unanswered);
@@ -302,21 +301,6 @@ fn report<S: StateMachine>(
         shared.queue_snapshot(StateCopy { meta, state });
     }
     has_moved
-}
-
-/// Copies what other threads read without the machine's lock.
-fn publish<S: StateMachine>(machine: &mut Machine<S>, shared: &Shared<S>) {
-    let state = &mut machine.state;
-    let last = machine.applier.last();
-    let mut gauges = state.gauges();
-    gauges.extend(state.counters());
-    *shared.execution.gauges.lock() = gauges;
-
-    shared.known_users.set_applied(last, state.users());
-    shared.lineage.note_index_offset(last.index, state.index_offset());
-    if let Some(checkpoint) = state.take_checkpoint() {
-        shared.verification.put(checkpoint);
-    }
 }
 
 /// Notifies confirmations and watches. Call after releasing the machine lock.

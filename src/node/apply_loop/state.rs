@@ -206,6 +206,7 @@ impl<S: StateMachine> Machine<S> {
                 // Send the replies so far, so that their clients do not also wait for this slow
                 // command. A client that waits for the reply to a renewal sends no further one, and
                 // its lease could expire.
+                self.publish(shared);
                 self.answers.replies.flush();
                 now = elapsed();
             }
@@ -234,7 +235,10 @@ impl<S: StateMachine> Machine<S> {
                     let _ = std::thread::Builder::new().name("free".into()).spawn(|| drop(garbage));
                 }
                 if let (Some(waiter), Payload::Command(command)) = (waiter, entry.payload) {
-                    self.answers.add::<S>(waiter, command, result);
+                    self.answers.hold::<S>(waiter, command, result);
+                }
+                if self.answers.is_full() {
+                    self.publish(shared);
                 }
             }
         }
@@ -243,6 +247,9 @@ impl<S: StateMachine> Machine<S> {
         drop(tracked);
 
         let mut reads = work.reads;
+        if !reads.is_empty() && self.answers.has_held() {
+            self.publish(shared);
+        }
         if !reads.large.is_empty() {
             // Write replies must not wait for large reads.
             self.answers.replies.flush();
@@ -253,6 +260,22 @@ impl<S: StateMachine> Machine<S> {
             answers.add::<S>(waiter, query, answer)
         });
         reads
+    }
+
+    /// Copies what other threads read without the machine's lock. Then queues the held replies.
+    pub(super) fn publish(&mut self, shared: &Shared<S>) {
+        let state = &mut self.state;
+        let last = self.applier.last();
+        let mut gauges = state.gauges();
+        gauges.extend(state.counters());
+        *shared.execution.gauges.lock() = gauges;
+
+        shared.known_users.set_applied(last, state.users());
+        shared.lineage.note_index_offset(last.index, state.index_offset());
+        if let Some(checkpoint) = state.take_checkpoint() {
+            shared.verification.put(checkpoint);
+        }
+        self.answers.release();
     }
 }
 

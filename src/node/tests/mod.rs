@@ -12,6 +12,7 @@ mod peer_handshakes;
 mod restored;
 mod shutdown;
 mod snapshots;
+mod statistics;
 mod successors;
 mod watches;
 
