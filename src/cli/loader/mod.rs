@@ -76,9 +76,6 @@ pub struct Loader<'a> {
     bytes: usize,
     open: Option<collections::Open>,
     pub written: u64,
-    /// Names a write that `written` does not count, such as a library. Without this text, a failure
-    /// before the first key would say "not executed" although the cluster has changed.
-    pub also_written: Option<&'static str>,
     /// Keys that were left out because their deadline had passed.
     pub expired: u64,
     /// If set, keys that exist are left as they are, and listed here.
@@ -105,7 +102,6 @@ impl<'a> Loader<'a> {
             bytes: 0,
             open: None,
             written: 0,
-            also_written: None,
             expired: 0,
             existing: None,
             guard: None,
@@ -289,10 +285,7 @@ impl<'a> Loader<'a> {
             // Deleting a staging key would only wait for another timeout.
             self.open = None;
         }
-        match self.also_written {
-            Some(done) if self.written == 0 && error.kind() != Kind::No => error.after(done).into(),
-            _ => Failure::after_writing(self.written, self.verb, error),
-        }
+        Failure::after_writing(self.written, self.verb, error)
     }
 
     /// Executes the puts as one transaction. A refused one is split, to isolate the keys at fault.

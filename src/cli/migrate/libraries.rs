@@ -123,7 +123,7 @@ pub fn import(code: Bytes, sink: &mut Sink) -> Result<(), Failure> {
     let words = vec!["loadlibrary".into(), code, "replace".into()];
     match load(sink.clerk, words) {
         Ok(()) => {
-            loader.also_written = Some("a library was imported before the error");
+            sink.report.has_written.set(true);
             sink.report.note(&format!("{what} imported"));
         }
         Err(Error::No { reason, .. }) => sink.report.skip(&what, &reason),

@@ -27,6 +27,8 @@ pub struct Report {
     pub expired: Cell<u64>,
     /// Set once the import is known not to be a true copy, although no key was skipped.
     pub is_inconsistent: Cell<bool>,
+    /// Set by a write that no count of keys shows, such as a library, a lease or an earlier copy.
+    pub has_written: Cell<bool>,
     noted_once: RefCell<HashSet<String>>,
     is_quiet: bool,
 }
@@ -38,6 +40,7 @@ impl Report {
             skipped: Cell::new(0),
             expired: Cell::new(0),
             is_inconsistent: Cell::new(false),
+            has_written: Cell::new(false),
             noted_once: RefCell::default(),
             is_quiet: false,
         }
@@ -50,6 +53,7 @@ impl Report {
             skipped: Cell::new(0),
             expired: Cell::new(0),
             is_inconsistent: Cell::new(false),
+            has_written: Cell::new(false),
             noted_once: RefCell::default(),
             is_quiet: true,
         }
@@ -254,7 +258,7 @@ impl Sink<'_> {
         if let Some(loader) = &mut self.loader {
             loader.flush()?;
             if std::mem::take(&mut loader.written) > 0 {
-                loader.also_written = Some("an earlier copy was imported before the error");
+                self.report.has_written.set(true);
             }
             loader.expired = 0;
         }

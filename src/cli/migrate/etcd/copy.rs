@@ -318,6 +318,7 @@ impl<'a> Copy<'a> {
 
         let error = match self.clerk.import(steps) {
             Ok(()) => {
+                self.report.has_written.set(true);
                 self.written +=
                     steps.iter().filter(|step| matches!(step, Step::Put(_))).count() as u64;
                 return Ok(());

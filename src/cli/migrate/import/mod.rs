@@ -26,7 +26,7 @@ use crate::cli::interrupt::Interrupt;
 use crate::cli::loader::forecast::{Capacity, Effect, Forecast, leader_status};
 use crate::cli::loader::{Key, Loader};
 use crate::cli::output::format::size;
-use crate::client::{Canceller, Clerk, Error};
+use crate::client::{Canceller, Clerk, Error, Kind};
 use crate::kv::redis::rdb::file::is_rdb;
 use crate::storage::foreign_snapshot;
 use crate::util::input;
@@ -80,17 +80,19 @@ fn forward_interrupt(interrupt: &Interrupt, canceller: &Weak<Canceller>) {
     }
 }
 
-fn run_with(
+pub(super) fn run_with(
     first_contact: &Clerk,
     clerk: &Clerk,
     args: &Args,
     stdin_is_free: bool,
     interrupt: &Interrupt,
 ) -> Result<Imported, Failure> {
+    let has_begun = &Cell::new(false);
+    let (capacity, is_online) = (None, false);
     let mut import =
-        Import { first_contact, clerk, args, interrupt, capacity: None, is_online: false };
+        Import { first_contact, clerk, args, interrupt, capacity, is_online, has_begun };
 
-    match &args.source {
+    let imported = match &args.source {
         Source::Redis(url) => import.redis(url),
         Source::Etcd(url) => import.etcd(url),
         Source::File(None) if stdin_is_free => import.pipe("standard input", &mut io::stdin()),
@@ -109,6 +111,22 @@ fn run_with(
                 _ => import.pipe(&name, &mut file),
             }
         }
+    };
+    imported.map_err(|failure| if has_begun.get() { incomplete(failure) } else { failure })
+}
+
+/// Exit codes 2 and 3 tell a script that the cluster is unchanged, so they end no import that has
+/// begun to write.
+fn incomplete(failure: Failure) -> Failure {
+    const DONE: &str = "the import is incomplete";
+    match failure {
+        Failure::Input(why) => Failure::no(format!("{DONE}: {why}")),
+        Failure::Client(error) | Failure::Partly { error, .. }
+            if !matches!(error.kind(), Kind::No | Kind::Unknown) =>
+        {
+            error.after(DONE).into()
+        }
+        other => other,
     }
 }
 
@@ -122,6 +140,8 @@ struct Import<'a> {
     capacity: Option<Capacity>,
     /// False in a dry run without a cluster.
     is_online: bool,
+    /// Set by the first write, or when a copy without any has ended, because changes may follow it.
+    has_begun: &'a Cell<bool>,
 }
 
 impl Import<'_> {
@@ -286,7 +306,9 @@ impl Import<'_> {
         let report = Report::new();
         let mut copy = Copy::new(etcd, settings, self.clerk, &report);
 
-        copy.copy_keys(self.interrupt)?;
+        let copied = copy.copy_keys(self.interrupt);
+        self.has_begun.set(copied.is_ok() || report.has_written.get());
+        copied?;
         let keys = copy.written;
         let followed = match self.args.follow {
             Some(until) => Some(follow::etcd::follow(&mut copy, until, self.interrupt, &report)?),
@@ -452,6 +474,9 @@ impl Import<'_> {
         report.bar.finish_and_clear();
 
         let written = sink.loader.as_ref().map(|loader| loader.written);
+        if written.is_some_and(|keys| keys > 0 || read.is_ok() || report.has_written.get()) {
+            self.has_begun.set(true);
+        }
         if let (Err(Failure::Input(why)), Some(keys @ 1..)) = (&read, written) {
             let keys = counted(keys, "key was", "keys were");
             return Err(Failure::no(format!("{keys} imported before the error: {why}")));

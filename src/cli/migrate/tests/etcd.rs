@@ -9,13 +9,16 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{AT_ONCE, LONG, serve};
-use crate::cli::error::Failure;
+use crate::cli::error::{Failure, exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::loader::tests::{run, store};
+use crate::cli::loader::tests::{Cancelling, run, store};
 use crate::cli::migrate::etcd::client::{Client, Url};
 use crate::cli::migrate::etcd::copy::{Copy, Settings};
 use crate::cli::migrate::follow::{self, Followed};
+use crate::cli::migrate::import;
 use crate::cli::migrate::sink::Report;
+use crate::cli::parse::invocation::Invocation;
+use crate::cli::parse::request::Command;
 use crate::client::Clerk;
 use crate::kv::Versioned;
 
@@ -220,6 +223,38 @@ fn a_cancelled_watch_fails_the_import() {
     etcd.watch_end = Some(json!({"canceled": true}));
     let error = etcd.copy_into(&store(""), "", follow).unwrap_err();
     assert!(error.to_string().contains("must watch all keys"), "{error}");
+}
+
+/// Runs `kvcli import`, without its retries.
+fn import_into(target: &Clerk, etcd: Etcd, options: &str) -> Result<(), Failure> {
+    let line = format!("import etcd://{} {options}", etcd.start().url.address);
+    let invocation = Invocation::parse_line(line.as_bytes()).unwrap().unwrap();
+    let Command::Import(args) = invocation.command else { panic!("{line}") };
+    import::run_with(target, target, &args, false, &Interrupt::that_ends()).map(drop)
+}
+
+#[test]
+fn an_import_that_has_written_does_not_exit_as_if_it_had_not() {
+    let mut etcd = Etcd::with(&[(20, "a"), (101, "b")]);
+    etcd.watch_end = Some(json!({"canceled": true}));
+    let failure = import_into(&store(""), etcd, "--follow").unwrap_err();
+    assert_eq!(failure.code(), exit::NO, "something is written, but: {failure}");
+
+    // The switch raises the revisions, and writes a lease although there is no key.
+    let mut incomplete = 0;
+    for case in Cancelling::cases() {
+        let target = store("");
+        let etcd = Etcd { leases: [(7, [60, 60])].into(), ..Etcd::default() };
+        let Err(failure) = import_into(&Cancelling::clerk(&target, case, None), etcd, "") else {
+            break;
+        };
+        target.put("next", "").unwrap();
+        if found(&target, "next").created > COPIED {
+            assert_eq!(failure.code(), exit::UNKNOWN, "something is written, but: {failure}");
+            incomplete += 1;
+        }
+    }
+    assert!(incomplete > 1, "no request followed the first write");
 }
 
 #[test]
