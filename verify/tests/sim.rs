@@ -20,8 +20,8 @@ const MEMBERS: u64 = 100;
 const FORKS: u64 = 150;
 /// The number of overload seeds. Only about one in six installs a snapshot.
 const OVERLOAD: u64 = 96;
-/// The number of seeds with the etcd workload.
-const ETCD: u64 = 40;
+/// The number of seeds with the etcd workload. A key expires in fewer than one in two.
+const ETCD: u64 = 80;
 
 /// The events that must each occur at least ten times in the [`FORKS`] seeds.
 const FORK_EVENTS: &[&str] = &[
