@@ -65,6 +65,8 @@ pub(super) struct Common {
     pub has_yielded: bool,
     /// The members that may still be replaying their logs, as the caller has reported.
     pub replaying: Vec<NodeId>,
+    /// The lowest term in which this node campaigns.
+    pub min_campaign_term: Term,
     pub snapshots: Snapshots,
     /// The first safety violation detected. Never cleared: the caller stops the node.
     pub fault: Option<Fault>,
@@ -104,6 +106,7 @@ impl Common {
             founders: Founders::default(),
             has_yielded: false,
             replaying: Vec::new(),
+            min_campaign_term: 0,
             snapshots: Snapshots::new(snapshot),
             fault: None,
         }

@@ -172,6 +172,11 @@ impl Raft {
         }
     }
 
+    /// Makes this node campaign in `term` or later. Skipping terms is safe: so do lost elections.
+    pub(crate) fn set_min_campaign_term(&mut self, term: Term) {
+        self.common.min_campaign_term = term;
+    }
+
     /// Records whether a member may still be replaying its log. Transfers prefer other targets.
     pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
         let members = self.common.configuration().contacts().map(|member| member.id);

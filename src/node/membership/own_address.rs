@@ -6,14 +6,19 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::routes::Routes;
+use super::routes::{Mode, Routes};
 use crate::machine::StateMachine;
 use crate::net::Advertised;
 use crate::node::Config;
 use crate::node::shared::Shared;
-use crate::raft::{NodeId, Raft};
+use crate::raft::{NodeId, Raft, Term};
 use crate::storage::Disk;
 use crate::storage::address_setting::{self, Saved};
+
+/// How many terms the first election at a list of new addresses skips. The nodes may be copies from
+/// different moments, and the original may have held elections in between. With one of those terms,
+/// a later copy would win an election and replace what the earlier copies have committed.
+const SKIPPED_TERMS: Term = 1_000_000;
 
 /// The setting, if it names one host and port.
 fn setting_of(config: &Config) -> Option<&str> {
@@ -82,8 +87,12 @@ impl AddressSetting {
         if is_joining {
             routes.begin_join(shared.with_raft(Raft::member));
         }
+        let min_term = shared.with_raft(|raft| {
+            let is_listed = routes.mode(raft.configuration()) == Mode::Listed;
+            if is_listed && !raft.contacts().is_empty() { raft.term() + SKIPPED_TERMS } else { 0 }
+        });
         shared.membership.set_routes(routes, announced);
-        shared.update(|_| ());
+        shared.update(|replica| replica.set_min_campaign_term(min_term));
         self.save(shared);
     }
 

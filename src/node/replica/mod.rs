@@ -211,6 +211,11 @@ impl<W> Replica<W> {
         self.raft.campaign_if_alone(ticks);
     }
 
+    /// See [`Raft::set_min_campaign_term`].
+    pub(crate) fn set_min_campaign_term(&mut self, term: Term) {
+        self.raft.set_min_campaign_term(term);
+    }
+
     /// See [`Raft::set_replaying`].
     pub(crate) fn set_replaying(&mut self, peer: NodeId, is_replaying: bool) {
         self.raft.set_replaying(peer, is_replaying);

@@ -119,7 +119,7 @@ impl Candidate {
     /// Increments the term, votes for itself and requests votes. The requests are sent, and its own
     /// vote counts, once the term and vote are durable.
     pub fn campaign(common: &mut Common, transfer: bool, leader_is_unreachable: bool) -> Self {
-        common.enter_term(common.term() + 1);
+        common.enter_term(common.min_campaign_term.max(common.term() + 1));
         common.vote_for(common.me());
 
         let request = Message::Vote { last: common.log.last(), transfer };

@@ -73,3 +73,17 @@ fn a_node_that_cannot_receive_delays_the_others_once() {
         assert!(cluster.leader().is_some(), "seed {seed} elects nobody");
     }
 }
+
+#[test]
+fn a_campaign_skips_to_the_lowest_term_that_is_set_and_later_ones_count_on() {
+    let mut cluster = Cluster::new(3);
+    (1..=3).for_each(|id| cluster.node(id).set_min_campaign_term(100));
+    let first = cluster.elect();
+    assert_eq!(cluster.node(first).term(), 100);
+
+    let second = first % 3 + 1;
+    cluster.settle();
+    cluster.node(first).transfer(Some(second));
+    cluster.settle();
+    assert_eq!((cluster.leader(), cluster.node(second).term()), (Some(second), 101));
+}

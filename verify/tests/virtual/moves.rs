@@ -26,6 +26,11 @@ fn copies_with_a_list_of_new_addresses_form_a_cluster_apart_from_their_originals
 }
 
 #[test]
+fn a_copy_from_a_later_term_replaces_no_write_of_the_earlier_copies() {
+    check(moves::add_later_copy, 12);
+}
+
+#[test]
 fn members_that_have_missed_a_move_form_a_quorum_with_the_moved_member() {
     check(moves::miss_move, 6);
 }

@@ -75,10 +75,14 @@ impl Cluster {
         }
         (0..self.site.random.below(20)).for_each(|_| self.site.tick());
 
+        self.copy(id);
+        self.write("a cluster with all its members")
+    }
+
+    fn copy(&mut self, id: NodeId) {
         let launch = &self.original(id).launch;
         let copy = Launch { disk: launch.disk.crash(), is_copy: true, ..launch.clone() };
         self.copies.insert(id, copy);
-        self.write("a cluster with all its members")
     }
 
     fn shuffled(&mut self) -> Vec<NodeId> {
@@ -315,6 +319,36 @@ pub fn clone_cluster(seed: u64) -> Result<(), String> {
     }
     cluster.write("the original of a clone")?;
     cluster.check_copies()
+}
+
+/// One member is copied some elections after the others, and starts once their copies serve.
+///
+/// # Errors
+/// The rule that was broken.
+pub fn add_later_copy(seed: u64) -> Result<(), String> {
+    let mut cluster = Cluster::grow(seed)?;
+    let ids = cluster.shuffled();
+    let list = List::from_iter(ids.iter().map(|id| (*id, cluster.fresh_address())));
+    for _ in 0..cluster.site.random.between(1, 4) {
+        ids.iter().for_each(|id| cluster.stop(*id));
+        ids.iter().for_each(|id| cluster.resume(*id));
+        (0..5).try_for_each(|_| cluster.write("a restarted cluster"))?;
+    }
+    if cluster.site.random.chance(0.5) {
+        drop(steps::snapshot(cluster.original(ids[0]).shared()));
+    }
+    (0..20).for_each(|_| cluster.site.tick());
+    cluster.copy(ids[0]);
+
+    ids[1..].iter().for_each(|id| cluster.site.start(relocated(&cluster.copies[id], &list)));
+    cluster.acknowledged = cluster.site.write(true).ok_or("the earlier copies form no cluster")?;
+    cluster.site.start(relocated(&cluster.copies[&ids[0]], &list));
+    for _ in 0..PATIENCE / 2 {
+        cluster.site.tick();
+        cluster.check_writes(|node| node.launch.is_copy)?;
+        cluster.check_copies()?;
+    }
+    cluster.site.write(true).map(drop).ok_or("a later copy stops the earlier ones".into())
 }
 
 /// A minority misses a confirmed move, and then needs the moved member for a quorum.
