@@ -8,8 +8,8 @@ mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftkv::node::{Config, steps};
-use raftkv::raft::{EntryId, NodeId, Raft};
+use raftkv::node::{Config, NodeError, steps};
+use raftkv::raft::{EntryId, Fault, NodeId, Raft};
 use raftkv::storage::SimDisk;
 use raftkv::testkit::address;
 
@@ -159,6 +159,15 @@ impl Cluster {
         if self.site.has_crossed {
             return Err("a copy and an original vote for or acknowledge each other".into());
         }
+        for (at, node) in &self.site.processes {
+            match node.shared().failure() {
+                None => {}
+                // Its snapshot has entries of the original that the other copies lack.
+                Some(NodeError::Fault(Fault::CommittedEntryContradicted { .. }))
+                    if node.launch.is_copy => {}
+                Some(error) => return Err(format!("the node at {at} has stopped: {error}")),
+            }
+        }
         for copy in self.site.processes.values().filter(|node| node.launch.is_copy) {
             let is_original = |hint: &String| self.homes.iter().any(|(_, home)| home == hint);
             if let Some(hint) = copy.hints().into_iter().find(is_original) {
@@ -298,7 +307,8 @@ pub fn clone_cluster(seed: u64) -> Result<(), String> {
         let logged = cluster.site.processes[&list[&id]].with_raft(has_list);
         // Most restarts follow the entry with the list, which may be neither committed nor on disk.
         let is_moving = logged.is_some_and(|own| own.address == list[&id]) && tick < PATIENCE / 4;
-        if cluster.site.random.chance(if is_moving { 0.2 } else { 0.005 }) {
+        let runs = cluster.site.processes[&list[&id]].runs();
+        if cluster.site.random.chance(if is_moving { 0.2 } else { 0.005 }) && runs {
             let launch = cluster.site.crash(&list[&id]);
             cluster.site.start(launch);
         }
@@ -313,7 +323,8 @@ pub fn clone_cluster(seed: u64) -> Result<(), String> {
 
     cluster.site.write(true).ok_or("the copies form no cluster of their own")?;
     let has_list = |raft: &Raft| list.iter().all(|(id, at)| has(raft, *id, at));
-    let is_recorded = |node: &Process| !node.launch.is_copy || node.with_raft(has_list);
+    let is_recorded =
+        |node: &Process| !node.launch.is_copy || !node.runs() || node.with_raft(has_list);
     if !cluster.site.reaches(|site| site.processes.values().all(is_recorded)) {
         return Err("a list of new addresses is not recorded".into());
     }

@@ -64,7 +64,12 @@ impl Process {
     }
 
     pub fn leads(&self) -> bool {
-        self.with_raft(Raft::role) == RoleName::Leader
+        self.runs() && self.with_raft(Raft::role) == RoleName::Leader
+    }
+
+    /// False once the node has stopped itself. It then takes no step, and gets no message.
+    pub fn runs(&self) -> bool {
+        !self.shared().is_stopping()
     }
 
     fn contacts(&self) -> Vec<Contact> {
@@ -210,6 +215,9 @@ impl Site {
         self.random.shuffle(&mut addresses);
 
         for at in &addresses {
+            if !self.processes[at].runs() {
+                continue;
+            }
             self.connect(at);
             let process = self.processes.get_mut(at).expect("it is listed");
             process.parts.ticker.step(&process.parts.shared, now);
@@ -265,7 +273,7 @@ impl Site {
             let Some(address) = from.routes.get(&envelope.to) else { continue };
             let hello = from.connections.get(address).filter(|hello| hello.to == envelope.to);
             let (Some(hello), Some(to)) = (hello, self.processes.get(address)) else { continue };
-            if to.caller(hello).accepts(hello, &envelope) {
+            if to.runs() && to.caller(hello).accepts(hello, &envelope) {
                 self.has_crossed |= from.launch.is_copy != to.launch.is_copy
                     && steps::is_response(&envelope.message);
                 let mut intake = Intake::new(to.shared().clone());
