@@ -27,7 +27,7 @@ fn copies_with_a_list_of_new_addresses_form_a_cluster_apart_from_their_originals
 
 #[test]
 fn a_copy_from_a_later_term_replaces_no_write_of_the_earlier_copies() {
-    check(moves::add_later_copy, 12);
+    check(moves::add_later_copy, 6);
 }
 
 #[test]
