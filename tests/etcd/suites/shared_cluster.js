@@ -55,7 +55,8 @@ async function queue() {
   for (let number = 0; isRunning; number++) {
     const jobId = `job-${number}`;
     await jobs.add("job", {}, { jobId }).then(() => added.add(jobId), () => {});
-    await sleep(20);
+    // On a slow machine, 50 jobs a second take a tenth of the time, which `doctor` calls a flood.
+    await sleep(100);
   }
   const lost = () => [...added].filter((id) => !processed.has(id)).length;
   // A job whose worker lost its node returns to the queue after two checks for stalled jobs.
