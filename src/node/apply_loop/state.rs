@@ -206,7 +206,7 @@ impl<S: StateMachine> Machine<S> {
                 // Send the replies so far, so that their clients do not also wait for this slow
                 // command. A client that waits for the reply to a renewal sends no further one, and
                 // its lease could expire.
-                self.publish(shared);
+                self.release_replies(shared);
                 self.answers.replies.flush();
                 now = elapsed();
             }
@@ -238,7 +238,7 @@ impl<S: StateMachine> Machine<S> {
                     self.answers.hold::<S>(waiter, command, result);
                 }
                 if self.answers.is_full() {
-                    self.publish(shared);
+                    self.release_replies(shared);
                 }
             }
         }
@@ -248,7 +248,7 @@ impl<S: StateMachine> Machine<S> {
 
         let mut reads = work.reads;
         if !reads.is_empty() && self.answers.has_held() {
-            self.publish(shared);
+            self.release_replies(shared);
         }
         if !reads.large.is_empty() {
             // Write replies must not wait for large reads.
@@ -262,20 +262,25 @@ impl<S: StateMachine> Machine<S> {
         reads
     }
 
-    /// Copies what other threads read without the machine's lock. Then queues the held replies.
-    pub(super) fn publish(&mut self, shared: &Shared<S>) {
-        let state = &mut self.state;
-        let last = self.applier.last();
-        let mut gauges = state.gauges();
-        gauges.extend(state.counters());
+    /// Publishes the gauges, and then queues the held replies.
+    fn release_replies(&mut self, shared: &Shared<S>) {
+        let mut gauges = self.state.gauges();
+        gauges.extend(self.state.counters());
         *shared.execution.gauges.lock() = gauges;
+        self.answers.release();
+    }
 
+    /// Copies what other threads read without the machine's lock. Call after a batch.
+    pub(super) fn publish(&mut self, shared: &Shared<S>) {
+        // Replies go first, because publishing the users closes the connections of a removed one.
+        self.release_replies(shared);
+
+        let (state, last) = (&mut self.state, self.applier.last());
         shared.known_users.set_applied(last, state.users());
         shared.lineage.note_index_offset(last.index, state.index_offset());
         if let Some(checkpoint) = state.take_checkpoint() {
             shared.verification.put(checkpoint);
         }
-        self.answers.release();
     }
 }
 
