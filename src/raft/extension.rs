@@ -133,6 +133,15 @@ mod tests {
         assert_eq!(Extension::of(&response((1 << 61) - 1)), None);
     }
 
+    #[test]
+    fn a_batch_limit_is_a_marked_heartbeat() {
+        let limit = Extension::BatchLimit { bytes: 5 };
+        let round = (1 << 61) + 5;
+        let heartbeat = Message::Heartbeat { commit: 0, matched_by_all: 0, round, time_ms: 0 };
+        assert_eq!(Extension::of(&heartbeat), Some(limit));
+        assert_eq!(limit.into_message(11), heartbeat);
+    }
+
     /// An unmarked round could confirm reads.
     #[test]
     fn a_clock_report_is_marked_whatever_the_clock_shows() {
