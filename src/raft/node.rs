@@ -172,7 +172,8 @@ impl Raft {
         }
     }
 
-    /// Makes this node campaign in `term` or later. Skipping terms is safe: so do lost elections.
+    /// Makes this node campaign in `term` or later, so that a cluster of copies reuses no term of
+    /// the original. A gap in terms is safe, because failed elections leave such gaps too.
     pub(crate) fn set_min_campaign_term(&mut self, term: Term) {
         self.common.min_campaign_term = term;
     }

@@ -65,7 +65,8 @@ impl Cluster {
         Self { processes: ProcessCluster::new(kvnode, dir, size).unwrap(), is_bank: false }
     }
 
-    /// Runs the `kvnode` of `RAFTKV_BIN_DIR` from the next start on, if that is set.
+    /// If `RAFTKV_BIN_DIR` is set, nodes start from the `kvnode` in that directory. Long tests can
+    /// then use an optimised build, where the debug build would exceed their time limit.
     pub fn use_prebuilt_nodes(&mut self) {
         if let Some(programs) = std::env::var_os("RAFTKV_BIN_DIR") {
             let kvnode = Path::new(&programs).join("kvnode");

@@ -4,7 +4,8 @@ use super::*;
 use crate::net::ReplyTo;
 use crate::node::outcome::Waiter;
 
-/// Counts its commands. The reply to one has as many KiB as the command has bytes.
+/// A machine whose gauge counts the applied commands. Each byte of a command adds a KiB to the
+/// reply, so that a few short commands can exceed the limit on held replies.
 struct Counter(u64);
 
 impl StateMachine for Counter {

@@ -1,7 +1,8 @@
 //! Rolling restarts under load on all protocols. No client repeats a request, so the store must end
 //! up with exactly the writes that were acknowledged.
 //!
-//! `RAFTKV_RESTART_CLUSTERS` repeats the long test, and `RAFTKV_BIN_DIR` chooses another `kvnode`.
+//! The test of ten restarts runs on `RAFTKV_RESTART_CLUSTERS` clusters (1), one after the other.
+//! With many clusters, set `RAFTKV_BIN_DIR` to an optimised build, or the test takes too long.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Write};

@@ -115,8 +115,8 @@ pub(super) fn run_with(
     imported.map_err(|failure| if has_begun.get() { incomplete(failure) } else { failure })
 }
 
-/// Exit codes 2 and 3 tell a script that the cluster is unchanged, so they end no import that has
-/// begun to write.
+/// Gives the failure of an import that has written exit code 1 or 4. Codes 2 and 3 would tell a
+/// script that the cluster is unchanged.
 fn incomplete(failure: Failure) -> Failure {
     const DONE: &str = "the import is incomplete";
     match failure {
@@ -140,7 +140,8 @@ struct Import<'a> {
     capacity: Option<Capacity>,
     /// False in a dry run without a cluster.
     is_online: bool,
-    /// Set by the first write, or when a copy without any has ended, because changes may follow it.
+    /// Whether the import may have changed the cluster, so a failure must not exit with 2 or 3.
+    /// A finished copy of an empty source counts too, because `--follow` then writes later changes.
     has_begun: &'a Cell<bool>,
 }
 

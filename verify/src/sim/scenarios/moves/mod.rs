@@ -162,7 +162,8 @@ impl Cluster {
         for (at, node) in &self.site.processes {
             match node.shared().failure() {
                 None => {}
-                // Its snapshot has entries of the original that the other copies lack.
+                // A later copy must stop if its snapshot includes entries of the original that the
+                // other copies have replaced with their own, because it cannot undo those entries.
                 Some(NodeError::Fault(Fault::CommittedEntryContradicted { .. }))
                     if node.launch.is_copy => {}
                 Some(error) => return Err(format!("the node at {at} has stopped: {error}")),
