@@ -224,6 +224,15 @@ impl Log {
         self.get(index).map(|entry| entry.id.term)
     }
 
+    /// Whether this log has committed another entry at the index of `id`. A compacted entry's term
+    /// is unknown, but at most that of the [start](Self::start).
+    pub fn contradicts(&self, id: EntryId) -> bool {
+        if id.index < self.start() {
+            return self.term_at(self.start()) < Some(id.term);
+        }
+        id.index <= self.committed && self.term_at(id.index) != Some(id.term)
+    }
+
     pub fn get(&self, index: Index) -> Option<&Entry> {
         let offset = index.checked_sub(self.base.index + 1)?;
         self.entries.get(usize::try_from(offset).ok()?)

@@ -6,6 +6,8 @@
 //! Followers are passive and the leader retries, so any message may be dropped. Every handler must
 //! tolerate duplicates and reordering.
 
+use std::iter::once;
+
 use super::transition::Transition;
 use crate::raft::common::Common;
 use crate::raft::entry::{Entry, Payload};
@@ -252,40 +254,25 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
         return;
     }
 
-    // The last index at which this append proves that the logs match.
-    let verified = prev.index + entries.len() as Index;
-    let committed = common.log.committed();
-    match common.log.term_at(prev.index) {
-        // Log Matching: same index and term, so the logs are identical up to here (paper 5.3).
-        Some(term) if term == prev.term => {}
-        // `prev` was compacted. It is committed, so it matches.
-        None if prev.index < common.log.start() => {}
-        // A conflict with a committed entry: one of the two logs was lost or corrupted.
-        Some(_) if prev.index <= committed => {
-            common.fault.get_or_insert(Fault::CommittedEntryContradicted {
-                leader: from.member.id,
-                index: prev.index,
-            });
-            return;
-        }
-        // `prev` is missing or conflicts with an uncommitted entry: the leader must back up.
-        _ => {
-            let conflict = common.log.conflict_at(prev);
-            let prev = prev.index;
-            common.respond(from, Message::Rejected { prev, conflict });
-            return;
-        }
+    let mut ids = once(prev).chain(entries.iter().map(|entry| entry.id));
+    if !ids.all(|id| check_committed(common, from, id)) {
+        return;
     }
 
-    match merge_entries(common, entries) {
-        Ok(()) => {}
-        Err(AppendError::ContradictsCommitted(index)) => {
-            let fault = Fault::CommittedEntryContradicted { leader: from.member.id, index };
-            common.fault.get_or_insert(fault);
-            return;
-        }
+    // Log Matching: with the same index and term, the logs are identical up to there (paper 5.3).
+    let committed = common.log.committed();
+    if prev.index > committed && common.log.term_at(prev.index) != Some(prev.term) {
+        // `prev` is missing or conflicts with an uncommitted entry: the leader must back up.
+        let conflict = common.log.conflict_at(prev);
+        common.respond(from, Message::Rejected { prev: prev.index, conflict });
+        return;
+    }
+
+    // The last index at which this append proves that the logs match.
+    let verified = prev.index + entries.len() as Index;
+    if merge_entries(common, entries).is_err() {
         // The state machine relies on monotonic timestamps. Ignore the faulty sender.
-        Err(AppendError::TimeGoesBack) => return,
+        return;
     }
 
     // Entries past `verified` may conflict with the leader's, so they must not be committed. A
@@ -294,20 +281,26 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
     common.acknowledge(from, verified);
 }
 
-/// Why entries cannot be appended.
-enum AppendError {
-    /// The entry at this index conflicts with a committed one.
-    ContradictsCommitted(Index),
-    /// An entry's timestamp is below its predecessor's.
-    TimeGoesBack,
+/// Returns false, and records a fault, if the leader's entry `id` conflicts with a committed one.
+/// One of the two logs was then lost, corrupted, or copied from another moment.
+fn check_committed(common: &mut Common, from: Sender, id: EntryId) -> bool {
+    let is_contradicted = common.log.contradicts(id);
+    if is_contradicted {
+        let fault = Fault::CommittedEntryContradicted { leader: from.member.id, index: id.index };
+        common.fault.get_or_insert(fault);
+    }
+    !is_contradicted
 }
 
+/// An entry's timestamp is below its predecessor's.
+struct TimeGoesBack;
+
 /// Truncates at the first conflict and appends the missing entries. `prev` must already match.
-fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendError> {
+fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), TimeGoesBack> {
     for entry in entries {
         let id = entry.id;
-        // Compacted entries are committed, so they match.
-        if id.index < common.log.start() {
+        // A committed entry is never replaced. The caller has compared those.
+        if id.index <= common.log.committed() {
             continue;
         }
 
@@ -315,10 +308,6 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
             // Already present. Truncate only on conflict: this append may be a delayed one, and the
             // entries after it may have been acknowledged (paper 5.3).
             Some(term) if term == id.term => continue,
-            // A committed entry is never replaced.
-            Some(_) if id.index <= common.log.committed() => {
-                return Err(AppendError::ContradictsCommitted(id.index));
-            }
             // Conflict: delete the entry and all that follow it (paper 5.3).
             Some(_) => common.log.truncate(id.index),
             // A new entry past the end of the log.
@@ -326,7 +315,7 @@ fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), AppendE
         }
 
         if entry.time_ms < common.log.last_time_ms() {
-            return Err(AppendError::TimeGoesBack);
+            return Err(TimeGoesBack);
         }
         common.time.follow_entry(entry.time_ms);
         common.log.push(entry);
@@ -392,6 +381,9 @@ fn heartbeat(
 fn receive_chunk(common: &mut Common, from: Sender, chunk: SnapshotChunk) {
     if !chunk.is_valid(common.term()) {
         // Ignore the faulty sender.
+        return;
+    }
+    if !check_committed(common, from, chunk.meta.last) {
         return;
     }
 

@@ -29,6 +29,26 @@ fn a_leader_that_contradicts_the_last_entry_of_the_snapshot_is_proof_of_a_fault(
 }
 
 #[test]
+fn a_compacted_entry_is_acknowledged_only_in_a_term_that_it_can_have() {
+    for (index, term) in (1..=2).flat_map(|index| (1..=9).map(move |term| (index, term))) {
+        let (meta, data) = (meta(id(index, term)), vec![0; 100].into());
+        let before = if index == 1 { EntryId::ZERO } else { id(1, 1) };
+        for message in [
+            append(id(index, term), vec![], 0),
+            append(before, entries(index, &[term]), 0),
+            Message::Snapshot { meta, bytes: 100, offset: 0, data },
+        ] {
+            let mut raft = restored();
+            give(&mut raft, 2, 9, message);
+            let is_acknowledged = !said(&mut raft).is_empty();
+            assert_eq!(is_acknowledged, term <= 5, "wrong response to term {term} at {index}");
+            let fault = Fault::CommittedEntryContradicted { leader: 2, index };
+            assert_eq!(raft.fault(), (term > 5).then_some(fault));
+        }
+    }
+}
+
+#[test]
 fn entries_that_the_snapshot_covers_are_skipped() {
     let mut raft = restored();
     give(&mut raft, 2, 9, append(id(1, 1), entries(2, &[1, 5, 6]), 0));

@@ -360,6 +360,11 @@ pub fn add_later_copy(seed: u64) -> Result<(), String> {
         cluster.check_writes(|node| node.launch.is_copy)?;
         cluster.check_copies()?;
     }
+    let has_write = |raft: &Raft| raft.last().term >= cluster.acknowledged.term;
+    let later = &cluster.site.processes[&list[&ids[0]]];
+    if later.runs() && !later.with_raft(has_write) {
+        return Err("a later copy runs without the others' write".into());
+    }
     cluster.site.write(true).map(drop).ok_or("a later copy stops the earlier ones".into())
 }
 
