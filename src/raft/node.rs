@@ -172,8 +172,8 @@ impl Raft {
         }
     }
 
-    /// Makes this node campaign in `term` or later, so that a cluster of copies reuses no term of
-    /// the original. A gap in terms is safe, because failed elections leave such gaps too.
+    /// Sets the lowest term in which this node campaigns. Nodes on copied data directories must
+    /// skip the original cluster's terms, or two different entries could share an index and a term.
     pub(crate) fn set_min_campaign_term(&mut self, term: Term) {
         self.common.min_campaign_term = term;
     }

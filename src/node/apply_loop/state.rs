@@ -262,7 +262,8 @@ impl<S: StateMachine> Machine<S> {
         reads
     }
 
-    /// Publishes the gauges, and then queues the held replies.
+    /// Publishes the gauges before it queues the held replies, so that a client which has the reply
+    /// to a write finds that write in the statistics.
     fn release_replies(&mut self, shared: &Shared<S>) {
         let mut gauges = self.state.gauges();
         gauges.extend(self.state.counters());
@@ -270,9 +271,10 @@ impl<S: StateMachine> Machine<S> {
         self.answers.release();
     }
 
-    /// Copies what other threads read without the machine's lock. Call after a batch.
+    /// Copies the gauges, users, index offset and checkpoint to `shared`, so that other threads can
+    /// read them without waiting for a batch. Call after each batch, or the copies stay outdated.
     pub(super) fn publish(&mut self, shared: &Shared<S>) {
-        // Replies go first, because publishing the users closes the connections of a removed one.
+        // Publishing the users closes a removed user's connections, which would lose held replies.
         self.release_replies(shared);
 
         let (state, last) = (&mut self.state, self.applier.last());

@@ -4,8 +4,9 @@ use super::*;
 use crate::net::ReplyTo;
 use crate::node::outcome::Waiter;
 
-/// A machine whose gauge counts the applied commands. Each byte of a command adds a KiB to the
-/// reply, so that a few short commands can exceed the limit on held replies.
+/// A state machine whose gauge counts the applied commands, so that a test can see whether a reply
+/// arrives before the gauge includes its command. A reply has one KiB for each byte of the command,
+/// so that short commands can fill the apply loop's buffer of replies that wait for the gauges.
 struct Counter(u64);
 
 impl StateMachine for Counter {

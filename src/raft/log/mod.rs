@@ -224,8 +224,9 @@ impl Log {
         self.get(index).map(|entry| entry.id.term)
     }
 
-    /// Whether this log has committed another entry at the index of `id`. A compacted entry's term
-    /// is unknown, but at most that of the [start](Self::start).
+    /// Whether the entry `id` provably differs from the entry that this log has committed at the
+    /// same index. Compaction discards terms, but terms never decrease along a log: below the
+    /// [start](Self::start), a term above the start's term proves a difference.
     pub fn contradicts(&self, id: EntryId) -> bool {
         if id.index < self.start() {
             return self.term_at(self.start()) < Some(id.term);

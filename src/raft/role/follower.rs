@@ -281,8 +281,8 @@ fn append(common: &mut Common, from: Sender, prev: EntryId, entries: Vec<Entry>,
     common.acknowledge(from, verified);
 }
 
-/// Returns false, and records a fault, if the leader's entry `id` conflicts with a committed one.
-/// One of the two logs was then lost, corrupted, or copied from another moment.
+/// Records a fault and returns false if the leader's entry `id` differs from a committed entry. The
+/// follower cannot replace that entry, so an acknowledgement would count a write that it lacks.
 fn check_committed(common: &mut Common, from: Sender, id: EntryId) -> bool {
     let is_contradicted = common.log.contradicts(id);
     if is_contradicted {
@@ -299,7 +299,7 @@ struct TimeGoesBack;
 fn merge_entries(common: &mut Common, entries: Vec<Entry>) -> Result<(), TimeGoesBack> {
     for entry in entries {
         let id = entry.id;
-        // A committed entry is never replaced. The caller has compared those.
+        // A committed entry is never replaced. `check_committed` has ruled out a known conflict.
         if id.index <= common.log.committed() {
             continue;
         }
